@@ -26,6 +26,7 @@ use duractor::{
     config::{Config, Loader},
 };
 use duractor_admin::Admin;
+use duractor_backup::witness::Witness;
 use duractor_sinks::embedded::ReadModel;
 use futures_util::{
     FutureExt,
@@ -225,6 +226,10 @@ pub async fn serve_configured(
     ready: impl FnOnce(Listening),
 ) -> Result<(), Box<dyn Error>> {
     config.journal.set_backend(duractor_postgres::Postgres);
+    if !config.witness.url.is_empty() {
+        let witness = Witness::open(&config.witness.url, &Env::production())?;
+        config.witness.set_store(witness);
+    }
     // The admin server starts first, so that it answers probes while the node waits for others.
     let stop = stop();
     let admin = Admin::new(config.clone())?;

@@ -209,7 +209,7 @@ impl Admin {
         Ok(Some(bound))
     }
 
-    /// Applies `backup.restore_if_empty` and `site.*` to the node before it starts.
+    /// Applies `backup.restore_if_empty`, `site.*` and `witness.url` to the node before it starts.
     ///
     /// # Errors
     ///

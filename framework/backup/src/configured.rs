@@ -11,6 +11,7 @@ use crate::{
     location::Location,
     restore::Target,
     site::{Site, SiteError, SiteLink},
+    witness::Witness,
 };
 
 /// The backups that a configuration asks for. The admin API uses this, so an application that
@@ -42,6 +43,7 @@ pub struct BackupSetup {
     location: Option<Location>,
     /// The location of `site.backup_url`.
     source: Option<Location>,
+    witness: Option<Witness>,
 }
 
 impl BackupSetup {
@@ -54,14 +56,17 @@ impl BackupSetup {
         let open = |url: &str| {
             (!url.is_empty()).then(|| Location::open(url, None, Env::production())).transpose()
         };
+        let url = &config.witness.url;
+        let witness = (!url.is_empty()).then(|| Witness::open(url, &Env::production()));
         Ok(Self {
+            witness: witness.transpose()?,
             config: config.clone(),
             location: open(&config.backup.url)?,
             source: open(&config.site.backup_url)?,
         })
     }
 
-    /// Applies `backup.restore_if_empty` and `site.*` to a node that has not started yet.
+    /// Applies `backup.restore_if_empty`, `site.*` and `witness.url` to a node that has not started yet.
     ///
     /// # Errors
     ///
@@ -69,6 +74,7 @@ impl BackupSetup {
     pub fn prepare(&self, builder: NodeBuilder) -> Result<NodeBuilder, BackupError> {
         let site = &self.config.site;
         let builder = if site.name.is_empty() { builder } else { builder.site(site.clone()) };
+        let builder = self.witness.iter().cloned().fold(builder, NodeBuilder::witness);
         Ok(match self.restorer()? {
             Some(restorer) => builder.restore_if_empty(restorer),
             None => builder,

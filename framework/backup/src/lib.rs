@@ -6,6 +6,7 @@
 //! the `backup.*` configuration keys.
 //!
 //! The [`site`] module replicates a cluster to standby sites, and migrates it to another cluster.
+//! The [`witness`] module lets one of two nodes continue without the other.
 //!
 //! # Examples
 //!
@@ -48,6 +49,7 @@ mod restore;
 pub mod site;
 pub mod store;
 mod verify;
+pub mod witness;
 
 /// The entry points of the fuzz targets.
 #[doc(hidden)]

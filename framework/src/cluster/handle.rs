@@ -27,6 +27,7 @@ use super::{
         readiness::Readiness,
         request_handler::{Rejected, RequestHandler},
         state_store::StateStore,
+        witness,
     },
     data_dir::{counters::PeerCounters, mirror_file::MirrorFile},
     links::watch_certificate,
@@ -203,6 +204,9 @@ impl Cluster {
         let run = async move {
             // The node's builder may still supply the site, and checks that itself.
             check_environment(Some(&parts.config), Applied { encryption: false, site: true })?;
+            if !parts.config.witness.url.is_empty() && parts.config.witness.store().is_none() {
+                return Err(ClusterError::NoWitnessStore);
+            }
             parts.load_keys().await?;
             let opened = if parts.config.journal.url.is_empty() {
                 parts.open(parts.establish(new, restorer.as_deref()).await?).await?
@@ -269,6 +273,10 @@ impl Cluster {
             }
             false => (None, None),
         };
+        let witness = match parts.config.witness.store() {
+            Some(store) => Some((store, parts.read_claim(&identity).await?)),
+            None => None,
+        };
         let mirror = Arc::new(Mirror::new(mirror));
         let ClusterComponents { config, env, connect, discovery, entities, rules, .. } = parts;
         let rules = rules.unwrap_or_else(|| Rules::of_margin(config.cluster.load_margin_percent));
@@ -277,7 +285,7 @@ impl Cluster {
         let shared =
             ClusterContext::new((config, env), identity, address, gate.clone(), (groups, mirror));
         let _ = shared.connect.set(connect.clone());
-        *lock(&shared.witness.counters) = counters;
+        *lock(&shared.copy_check.counters) = counters;
         if let Some(storage) = storage {
             shared.storage.get_or_init(|| storage);
         }
@@ -305,6 +313,9 @@ impl Cluster {
         let dialled = Dialled(known.into_iter().collect());
         shared.spawn(find(shared.clone(), connect.clone(), discovery, dialled));
         shared.spawn(old_copy::run(shared.clone()));
+        if let Some((store, claim)) = witness {
+            shared.spawn(witness::run(shared.clone(), store, claim));
+        }
         shared.spawn(mirroring::run(shared.clone()));
         shared.spawn(watch_certificate(shared.clone(), connect.clone()));
         shared.spawn(disconnect_on_log_stop(shared.groups.clone(), connect.clone()));
@@ -552,7 +563,7 @@ impl Cluster {
             // An error means that the actor has already stopped.
             let _ = self.manager.stop_and_wait(None, None).await;
             // A write that outlived this node could undo one of the next.
-            let saving = self.shared.witness.saving.lock().await;
+            let saving = self.shared.copy_check.saving.lock().await;
             self.shared.abort_tasks();
             drop(saving);
             self.shared.queries.clear();

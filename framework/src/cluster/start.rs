@@ -6,8 +6,10 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use duractor_journal::{Env, JournalError, LogConfig, Member, Replication, Transport};
 
 use super::{
+    controller::witness,
     data_dir::{
         audit,
+        claim::Claim,
         counters::PeerCounters,
         identity::{Identity, Stage, first_file, read_log_id, write_log_id},
         set_aside, standalone,
@@ -201,6 +203,13 @@ impl ClusterComponents {
             tracing::error!(%cause, "this node is asking to rejoin with an empty disk");
             return self.rejoin(&identity, format!("node {by} has seen a later state")).await;
         }
+        if let Some(store) = self.config.witness.store()
+            && witness::is_outdated(store, &identity, self.read_claim(&identity).await?).await?
+        {
+            let cause = "the witness shows that the data directory is an old copy";
+            tracing::error!(cause, "this node is asking to rejoin with an empty disk");
+            return self.rejoin(&identity, cause.to_owned()).await;
+        }
         let damage = match self.try_open(identity.clone()).await {
             Err(ClusterError::Journal(JournalError::Corrupt(damage))) => damage,
             other => return other,
@@ -309,6 +318,14 @@ impl ClusterComponents {
     ) -> Result<PeerCounters, ClusterError> {
         let identity = identity.clone();
         self.blocking(move |disk, dir| Ok(PeerCounters::read(disk, dir, &identity))).await
+    }
+
+    pub(super) async fn read_claim(
+        &self,
+        identity: &Identity,
+    ) -> Result<Option<Claim>, ClusterError> {
+        let identity = identity.clone();
+        self.blocking(move |disk, dir| Ok(Claim::read(disk, dir, &identity))).await
     }
 
     pub(super) async fn write_identity(&self, identity: &Identity) -> Result<(), ClusterError> {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use duractor_journal::{GroupStatus, Member, Role, ShardId, Transport};
 use serde::Serialize;
 
+pub use super::model::witness::WitnessStatus;
 use super::{
     controller::context::ClusterContext,
     model::{
@@ -18,6 +19,7 @@ use super::{
     },
     protocol::connect::Connect,
 };
+use crate::support::locks::lock;
 
 /// The status of a cluster, from one node's point of view.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -56,6 +58,9 @@ pub struct ClusterStatus {
     /// seconds behind. With a database, it counts the nodes that reach it. The number is up to 3
     /// seconds old, and is 0 while no cluster leader reports it or a shard's voters are changing.
     pub failures_survived: u32,
+    /// The state of the witness, if `witness.url` is set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub witness: Option<WitnessStatus>,
 }
 
 /// The status of one member.
@@ -178,6 +183,15 @@ pub(super) fn status(shared: &ClusterContext, connect: &dyn Connect) -> ClusterS
     let groups = shared.all_groups();
     let forgetful = forgetful(&groups);
     let survived_here = failures_survived_here(shared, &state, &groups);
+    let single_copy = single_copy(shared, &groups);
+    let witness = (!shared.config.witness.url.is_empty()).then(|| {
+        let known = *lock(&shared.witness.status);
+        WitnessStatus {
+            single_copy: single_copy.is_some(),
+            protected: known.protected && survived_here > 0,
+            ..known
+        }
+    });
     // A failed replica has the role `Outside` until it is restarted.
     let is_local = |group: &GroupStatus| group.role != Role::Outside || group.problem.is_some();
     let groups = groups.into_iter().filter(is_local).map(|group| GroupRow {
@@ -216,6 +230,7 @@ pub(super) fn status(shared: &ClusterContext, connect: &dyn Connect) -> ClusterS
             sight.member
         ))
     }));
+    problems.extend(single_copy);
     problems.extend(forgetful);
     problems.extend(far_behind(shared));
     let damage = shared.groups.scrub_status().into_iter().flat_map(|scrub| scrub.unrepaired);
@@ -237,6 +252,7 @@ pub(super) fn status(shared: &ClusterContext, connect: &dyn Connect) -> ClusterS
         problems,
         balance,
         failures_survived: survived.map_or(survived_here, |all| all.min(survived_here)),
+        witness,
     }
 }
 
@@ -248,14 +264,27 @@ fn failures_survived_here(
     groups: &[GroupStatus],
 ) -> u32 {
     let impaired: BTreeSet<_> = shared.impaired_here().into_iter().collect();
+    let is_protected = lock(&shared.witness.status).protected;
     let is_writable = can_write(&shared.about());
     let is_fit = |voter: Member| shared.reaches(voter) && (voter != shared.me || is_writable);
     let spares = groups.iter().filter(|group| !group.voters.is_empty()).map(|group| {
         let works =
             |voter: &&Member| is_fit(**voter) && !impaired.contains(&(group.shard, **voter));
-        spare(state, group.voters.len(), group.voters.iter().filter(works).count())
+        spare(state, group.voters.len(), group.voters.iter().filter(works).count(), is_protected)
     });
     spares.min().unwrap_or(0)
+}
+
+/// Describes the shards with a single voter, if the cluster has a witness.
+fn single_copy(shared: &ClusterContext, groups: &[GroupStatus]) -> Option<String> {
+    let alone =
+        groups.iter().filter(|it| it.voters.len() == 1 && !shared.config.witness.url.is_empty());
+    let voter = alone.clone().find_map(|group| group.voters.first())?;
+    let shards: Vec<ShardId> = alone.map(|group| group.shard).collect();
+    Some(format!(
+        "writes to {} have only one copy, on node {voter}, until a second node has caught up",
+        list(&shards)
+    ))
 }
 
 /// Describes each reachable member that is far behind in shards that this node leads.

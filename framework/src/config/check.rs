@@ -74,6 +74,18 @@ impl Config {
                 reject("backup.restore_if_empty", "true".into(), what.into());
             }
         }
+        let witness_conflicts = [
+            (!self.journal.url.is_empty(), "with journal.url, the database decides who continues"),
+            (self.cluster.replication < 2, "a witness needs cluster.replication of 2 or more"),
+            (
+                self.bootstrap_expect > 2,
+                "a witness serves two nodes, but cluster.bootstrap_expect is higher",
+            ),
+        ];
+        for (_, what) in witness_conflicts.iter().filter(|it| it.0 && !self.witness.url.is_empty())
+        {
+            reject("witness.url", self.witness.url.clone(), (*what).into());
+        }
         if let Some((key, value, what)) = self.site.conflict() {
             reject(key, value.into(), what.into());
         }

@@ -1,8 +1,10 @@
 //! Settings of a journal in an external database.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
-use super::{admin::Secret, backend::Backend, defaults::section_with_defaults};
+use super::{
+    admin::Secret, backend::Backend, defaults::section_with_defaults, registered::Registered,
+};
 
 section_with_defaults! {
     /// Settings of a journal in an external database.
@@ -26,7 +28,7 @@ section_with_defaults! {
         /// Whether encryption keys are accepted, although they do not apply to the database.
         pub allow_plaintext: bool,
         #[serde(skip)]
-        pub(super) backend: Registered,
+        pub(super) backend: Registered<dyn Backend>,
     }
 }
 
@@ -38,28 +40,6 @@ impl JournalSection {
 
     pub(crate) fn backend(&self) -> Option<&dyn Backend> {
         self.backend.0.as_deref()
-    }
-}
-
-/// The backend, which is part of the program and does not make two configurations differ.
-#[derive(Clone, Default)]
-pub(super) struct Registered(Option<Arc<dyn Backend>>);
-
-impl PartialEq for Registered {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
-}
-
-impl Eq for Registered {}
-
-// `Config` has these traits, and a backend only creates connections.
-impl std::panic::UnwindSafe for Registered {}
-impl std::panic::RefUnwindSafe for Registered {}
-
-impl fmt::Debug for Registered {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.0.is_some() { "<set>" } else { "<none>" })
     }
 }
 

@@ -184,6 +184,13 @@ pub const KEYS: &[Key] = &[
         "How long a node that discarded a log tail waits for absent voters before it risks losing \
          writes; 0 for no limit",
     ),
+    key("witness.url", "", Path, "Shared location that lets one of two nodes continue alone"),
+    key(
+        "witness.takeover_ms",
+        "1000",
+        Number(0, 3_600_000),
+        "How long a node waits before it continues alone",
+    ),
     key(
         "log.segment_bytes",
         "67108864",

@@ -54,7 +54,7 @@ impl Kind {
             "admin.webhook_url" => Self::Url,
             "tenants.overrides" => Self::TenantLimits,
             "journal.url" => Self::Database,
-            "backup.url" | "site.backup_url" => Self::Location,
+            "backup.url" | "site.backup_url" | "witness.url" => Self::Location,
             "site.peers" => Self::SitePeers,
             "site.address" => Self::Text,
             _ if is_number => {

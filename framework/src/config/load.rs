@@ -131,12 +131,13 @@ impl Config {
         let mut config = build(sources, changed, &provenance.warnings)?;
         config.encryption.loaded = self.encryption.loaded();
         config.journal.backend = self.journal.backend.clone();
+        config.witness.store = self.witness.store.clone();
         Ok(config)
     }
 
     /// Returns whether this configures a node of a cluster, and not a standalone node: a file was
-    /// given, or `node.number`, `journal.url` or any `cluster`, `net`, `tls` or `discovery` key
-    /// was set.
+    /// given, or `node.number`, `journal.url`, `witness.url` or any `cluster`, `net`, `tls` or
+    /// `discovery` key was set.
     #[must_use]
     pub fn is_clustered(&self) -> bool {
         let is_for_clusters = |key: &str| {
@@ -146,6 +147,7 @@ impl Config {
         let values = self.values().unwrap_or_default();
         self.provenance.as_ref().is_some_and(|it| !it.sources.documents.is_empty())
             || !self.journal.url.is_empty()
+            || !self.witness.url.is_empty()
             || values.iter().any(|(k, v)| is_for_clusters(k) && self.origin_of(k, v) != DEFAULT)
     }
 

@@ -45,6 +45,7 @@ mod node_number;
 mod paths;
 mod projections;
 mod quantity;
+mod registered;
 mod reloadable;
 mod resolve;
 mod sections;
@@ -56,6 +57,7 @@ mod value;
 mod variables;
 mod version;
 mod watcher;
+pub mod witness;
 
 pub use admin::{AdminSection, Secret};
 pub use backup::BackupSection;

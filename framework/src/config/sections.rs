@@ -19,6 +19,7 @@ use super::{
     site::SiteSection,
     sources::{DEFAULT, PROGRAM, Provenance},
     tenants::TenantsSection,
+    witness::WitnessSection,
 };
 
 /// All settings of a node. Built by a [`Loader`](super::Loader); [`Config::default`] returns the
@@ -94,6 +95,9 @@ pub struct Config {
     /// The value of `net.compress`. [`NetSection`] cannot gain fields.
     #[serde(default)]
     pub net_compress: bool,
+    /// Settings of the witness of a two-node cluster.
+    #[serde(default)]
+    pub witness: WitnessSection,
 }
 
 fn default_state_replicas() -> u16 {

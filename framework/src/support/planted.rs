@@ -100,5 +100,9 @@ duractor_journal::planted_bugs! {
         StepRepeated,
         /// A command is sent to a singleton actor again although it may have been handled.
         ActorAskedAgain,
+        /// A node continues alone although the witness does not name it as in sync.
+        StaleTakesOver,
+        /// A node that was alone starts from an old copy, although the witness has moved on.
+        OldClaimAccepted,
     }
 }

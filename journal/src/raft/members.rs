@@ -27,6 +27,7 @@ use crate::{
     id::{ShardId, Term},
     log::{
         format::entry::{Body, Entry, LogId},
+        group_log::GroupLog,
         node_log::NodeLog,
     },
     transport::Member,
@@ -132,11 +133,13 @@ pub(crate) async fn change(replica: &Replica, change: Change) -> Result<(), Jour
     }
     let joining: BTreeSet<Member> = change.voters.difference(&status.voters).copied().collect();
     caught_up(replica, &joining).await?;
-    let (found, is_committed) = now(replica).await.map_err(|_| stopped(shard))?;
-    // An earlier attempt may have stopped in joint consensus. The voters then appear to be the
-    // desired ones, but the change is not complete.
-    let complete = is_committed && *found.get_joint_config() == [ids(&change.voters)];
-    if !complete {
+    // The first edit of two voters stops in joint consensus, and so may an earlier attempt. The
+    // voters can then appear to be the desired ones, although the change is not complete.
+    for _ in 0..2 {
+        let (found, is_committed) = now(replica).await.map_err(|_| stopped(shard))?;
+        if is_committed && *found.get_joint_config() == [ids(&change.voters)] {
+            break;
+        }
         apply(replica, ChangeMembers::ReplaceAllVoters(ids(&change.voters)), true).await?;
     }
     let (found, _) = now(replica).await.map_err(|_| stopped(shard))?;
@@ -323,7 +326,7 @@ pub(crate) async fn force_single_voter(
     for n in 0..log.shards() {
         let group = log.group(ShardId(n));
         let state = group.state();
-        let Some(last) = state.last.or(state.purged) else {
+        if state.last.or(state.purged).is_none() {
             // A checkpoint transfer that had only just begun leaves a vote for its leader and
             // nothing else. Reset it, because the engine does not initialize a group that has a
             // vote, and the shard would never get a leader.
@@ -331,19 +334,31 @@ pub(crate) async fn force_single_voter(
                 save_own_vote(&group, me, 0).await?;
             }
             continue;
-        };
-        let promised = state.vote.as_deref().and_then(decode_vote);
-        let term = promised.map_or(0, |vote| vote.leader_id.term).max(last.term) + SKIPPED_TERMS;
-        let entry = Entry {
-            id: LogId { term, index: last.index + 1 },
-            body: Body::Membership(encode_membership(&sole_voter(me))),
-        };
-        let saved = save_own_vote(&group, me, term);
-        let (done, appended) = callback();
-        group.append(vec![entry], done);
-        saved.await?;
-        appended.await?;
+        }
+        append_unelected(&group, me, &sole_voter(me), SKIPPED_TERMS).await?;
         forced.push(ShardId(n));
     }
     Ok(forced)
+}
+
+/// Durably appends a membership entry while no engine runs, `terms` after the newest known term.
+pub(super) async fn append_unelected(
+    group: &GroupLog,
+    me: Member,
+    members: &RaftMembership,
+    terms: u64,
+) -> Result<(), JournalError> {
+    let state = group.state();
+    let last = state.last.or(state.purged).unwrap_or_default();
+    let promised = state.vote.as_deref().and_then(decode_vote);
+    let term = promised.map_or(0, |vote| vote.leader_id.term).max(last.term) + terms;
+    let entry = Entry {
+        id: LogId { term, index: last.index + 1 },
+        body: Body::Membership(encode_membership(members)),
+    };
+    let saved = save_own_vote(group, me, term);
+    let (done, appended) = callback();
+    group.append(vec![entry], done);
+    saved.await?;
+    appended.await
 }

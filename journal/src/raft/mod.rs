@@ -9,6 +9,7 @@
 //! | `status.rs` | the public status of a group |
 //! | `timeline.rs` | the age of the entries that other replicas lack |
 //! | `runtime.rs` | a deterministic, Tokio-based runtime for openraft |
+//! | `edit.rs` | the edit that changes a group's membership |
 //! | `types.rs` | conversions between openraft's types and ours |
 //! | `digest_wire.rs` | the messages that compare replicas |
 //! | `wire.rs` | the encoding of messages between replicas |
@@ -37,6 +38,7 @@
 //! | `liveness.rs` | the node's task that keeps sleeping groups alive and starts early elections |
 //! | `inbound.rs` | handling of requests from other replicas |
 //! | `members.rs` | group creation, membership changes and leadership transfer |
+//! | `exclude.rs` | making this node the only voter of a group of two |
 //! | `actor.rs` | a replica's actor and the background tasks around its engine |
 //! | `supervisor.rs` | the supervisor of a node's replicas |
 //! | `repair_worker.rs` | the worker that replaces files reported as damaged |
@@ -49,6 +51,8 @@ pub(crate) mod checkpoint_receive;
 pub(crate) mod compare;
 pub(crate) mod digest_wire;
 pub(crate) mod early_election;
+mod edit;
+pub(crate) mod exclude;
 pub(crate) mod inbound;
 pub(crate) mod journal;
 pub(crate) mod lagging;

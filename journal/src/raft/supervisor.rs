@@ -9,13 +9,14 @@ use tokio::{sync::oneshot, task::JoinSet};
 
 use super::{
     actor::{ReplicaActor, ReplicaMessage},
+    exclude,
     propose::AllProposals,
     reclaim,
     registry::ReplicaRegistry,
     repair,
     replica::ReplicaParts,
 };
-use crate::{error::JournalError, id::ShardId, log::node_log::NodeLog};
+use crate::{error::JournalError, id::ShardId, log::node_log::NodeLog, transport::Member};
 
 /// Initial and maximum delay of the exponential backoff for restarting a replica.
 const RESTART_BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
@@ -26,8 +27,8 @@ pub(crate) enum SupervisorMessage {
     Start(ShardId),
     /// Stop this shard's replica, replace its files, and report the result.
     Repair(ShardId, oneshot::Sender<Repaired>),
-    /// Like `Repair`, but run this cleanup and [drop](reclaim) the shard's data.
-    Reclaim(ShardId, Cleanup, oneshot::Sender<Repaired>),
+    /// Like `Repair`, but run this job instead.
+    Run(ShardId, Job, oneshot::Sender<Repaired>),
     /// A repair has finished.
     Repaired(ShardId, Repaired),
     /// This shard's entries are preventing shared segments from being sealed.
@@ -37,8 +38,13 @@ pub(crate) enum SupervisorMessage {
 /// The result of a repair.
 pub(crate) type Repaired = Result<(), String>;
 
-/// Work that runs before a shard's data is dropped.
-pub(crate) type Cleanup = BoxFuture<'static, Result<(), String>>;
+/// Other work that needs a shard's replica to be stopped.
+pub(crate) enum Job {
+    /// Run this cleanup, and [drop](reclaim) the shard's data.
+    Reclaim(BoxFuture<'static, Result<(), String>>),
+    /// [Take away](exclude) this member's vote.
+    Exclude(Member),
+}
 
 // Local only: never sent to another node.
 impl ractor::Message for SupervisorMessage {}
@@ -72,8 +78,8 @@ struct SupervisedReplica {
     failures: u32,
     /// Callers that are waiting for its files to be replaced.
     waiting: Vec<oneshot::Sender<Repaired>>,
-    /// Set if its data is to be dropped instead of replaced.
-    cleanup: Option<Cleanup>,
+    /// Set if this job is to run instead.
+    job: Option<Job>,
 }
 
 #[derive(Default)]
@@ -153,10 +159,14 @@ impl State {
                 let log = self.common.log.group(shard);
                 let peers = self.common.parts.peers.clone();
                 let myself = myself.clone();
-                let cleanup = supervised.cleanup.take();
+                let job = supervised.job.take();
+                let lease = Duration::from_millis(self.common.parts.timing.election_max_ms);
                 self.repairs.spawn(async move {
-                    let repaired = match cleanup {
-                        Some(cleanup) => reclaim::run(&log, &peers, cleanup).await,
+                    let repaired = match job {
+                        Some(Job::Reclaim(cleanup)) => reclaim::run(&log, &peers, cleanup).await,
+                        Some(Job::Exclude(peer)) => {
+                            exclude::run(&log, (peers.me(), peer), lease).await
+                        }
                         None => repair::replace(&log, &peers).await,
                     };
                     // Sending fails only if the journal has shut down.
@@ -216,11 +226,11 @@ impl Actor for Supervisor {
                 }
                 state.repair(&myself, shard);
             }
-            SupervisorMessage::Reclaim(shard, cleanup, done) => {
+            SupervisorMessage::Run(shard, job, done) => {
                 match state.replicas.get_mut(usize::from(shard.0)) {
                     Some(supervised) if supervised.waiting.is_empty() => {
                         supervised.waiting.push(done);
-                        supervised.cleanup = Some(cleanup);
+                        supervised.job = Some(job);
                         state.repair(&myself, shard);
                     }
                     _ => drop(done.send(Err("the shard is being repaired".into()))),
@@ -251,7 +261,7 @@ impl Actor for Supervisor {
         let Some(shard) = state.running.remove(&actor) else { return Ok(()) };
         let Some(supervised) = state.replicas.get_mut(usize::from(shard.0)) else { return Ok(()) };
         supervised.phase = Phase::Down;
-        if supervised.cleanup.is_none() {
+        if supervised.job.is_none() {
             state.common.registry.failed(shard, why.clone());
         }
         let open = state.common.log.check_open();

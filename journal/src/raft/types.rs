@@ -15,7 +15,7 @@ use openraft::{
 };
 use tokio::sync::oneshot;
 
-use super::runtime::Runtime;
+use super::{edit::Edit, runtime::Runtime};
 use crate::{
     error::JournalError,
     id::Position,
@@ -42,7 +42,7 @@ impl openraft::RaftTypeConfig for Group {
     type LeaderId = leader_id_std::LeaderId<u64, u64>;
     type Vote = openraft::Vote<Self::LeaderId>;
     type Membership = RaftMembership;
-    type MembershipEdit = openraft::ChangeMembers<u64, EmptyNode>;
+    type MembershipEdit = Edit;
     type Payload = EntryPayload<Ops, RaftMembership>;
     type Entry = openraft::Entry<CommittedLeaderId<u64>, Self::Payload>;
     type AsyncRuntime = Runtime;

@@ -46,6 +46,21 @@ pub struct Status {
     /// The number of erasures that are not complete.
     #[serde(default)]
     pub pending_erasures: u64,
+    /// The state of a two-node cluster's witness, or null if the answering node has none.
+    #[serde(default)]
+    pub witness: Option<WitnessStatus>,
+}
+
+/// The state of a two-node cluster with a witness.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct WitnessStatus {
+    /// Whether some shard acknowledges writes that are on only one disk.
+    pub single_copy: bool,
+    /// Whether the answering node can use the witness.
+    pub reachable: bool,
+    /// Whether both nodes are in sync, and either would continue if the other failed.
+    pub protected: bool,
 }
 
 /// The overall health of a cluster.

@@ -20,7 +20,7 @@ use super::{
 use crate::{
     api::{
         ClusterChange, DiskState, DrainKind, Health, History, MoveStatus, NodeStatus, Phase,
-        RebalanceStatus, ReplicaStatus, ShardStatus, Status,
+        RebalanceStatus, ReplicaStatus, ShardStatus, Status, WitnessStatus,
     },
     routes::prelude::*,
 };
@@ -274,6 +274,11 @@ pub(crate) async fn collect(context: &Shared) -> Result<Status, ApiError> {
         revision: own.as_ref().map_or(0, |own| own.revision),
         replication: own.as_ref().map_or(1, |own| own.replication),
         failures_survived: own.as_ref().map_or(0, |own| own.failures_survived),
+        witness: own.as_ref().and_then(|own| own.witness).map(|it| WitnessStatus {
+            single_copy: it.single_copy,
+            reachable: it.reachable,
+            protected: it.protected,
+        }),
         nodes,
         shards,
         problems,

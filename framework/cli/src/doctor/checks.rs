@@ -253,6 +253,14 @@ fn failure_tolerance(status: &Status) -> Option<Finding> {
         Status { replication: 0, .. } => {
             ("no second node reaches the database".to_owned(), "run at least two nodes")
         }
+        Status { witness: Some(witness), .. } if witness.single_copy => (
+            "writes have only one copy".to_owned(),
+            "start or replace the other node, and keep this one's disk until it has caught up",
+        ),
+        Status { witness: Some(_), nodes, .. } if nodes.len() == 2 => (
+            "a node could not continue alone".to_owned(),
+            "both nodes must be up, accept writes and reach the same witness; see the other findings",
+        ),
         Status { nodes, .. } if nodes.len() < 3 => {
             (format!("it has only {}", count(nodes.len(), "node")), "run at least three nodes")
         }

@@ -2,7 +2,7 @@
 
 use duractor_admin::api::{
     DiskState, DrainKind, History, NodeStatus, Phase, Problem, RebalanceStatus, ShardStatus,
-    SiteStatus, Status,
+    SiteStatus, Status, WitnessStatus,
 };
 
 use super::{Remote, work::lineage_fields};
@@ -42,6 +42,15 @@ impl Remote<'_> {
     }
 }
 
+fn describe_witness(witness: WitnessStatus) -> String {
+    let state = match witness {
+        WitnessStatus { single_copy: true, .. } => "WRITES HAVE ONE COPY",
+        WitnessStatus { protected: true, .. } => "either node can continue alone",
+        _ => "not ready for a failover",
+    };
+    format!("{}; {state}", if witness.reachable { "reachable" } else { "unreachable" })
+}
+
 fn show_status(out: &Output, status: &Status) {
     let Status { cluster, nodes, shards, replication, .. } = status;
     let storage = match replication {
@@ -63,6 +72,7 @@ fn show_status(out: &Output, status: &Status) {
         ("Nodes", format!("{up} of {} up", nodes.len())),
         ("Shards", format!("{led} of {} with a leader, {storage}", shards.len())),
         ("Survives", count(status.failures_survived as usize, "node failure")),
+        ("Witness", optional(status.witness.map(describe_witness))),
         ("Rebalancing", optional(status.rebalance.as_ref().map(describe_rebalance))),
         ("Site", optional(status.site.as_ref().map(describe_site))),
         (

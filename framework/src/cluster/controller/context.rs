@@ -36,6 +36,7 @@ use crate::{
             properties::{MemberReport, Properties, Times},
             state::{ClusterState, Phase},
             view::{GroupReport, View},
+            witness::{Seat, WitnessStatus},
         },
         planner::{
             balance_status::BalanceStatus,
@@ -81,13 +82,21 @@ pub(crate) struct Session {
 
 /// The state with which a node detects an [old copy](super::old_copy) of a data directory.
 #[derive(Default)]
-pub(crate) struct Witness {
+pub(crate) struct CopyCheck {
     /// The counters, of which this node's own are durable. `None` if it stores no log.
     pub(crate) counters: Mutex<Option<PeerCounters>>,
     /// Notified when the counters should be saved without delay.
     pub(crate) changed: Notify,
-    /// Held while they are being saved.
+    /// Held while they, or the claim to the witness, are being saved.
     pub(crate) saving: tokio::sync::Mutex<()>,
+}
+
+/// The state that the [witness task](super::witness) shares.
+#[derive(Default)]
+pub(crate) struct Witness {
+    pub(crate) status: Mutex<WitnessStatus>,
+    /// The latest request for a seat, with its session and whether the peer has seen that seat.
+    pub(crate) asked: Mutex<Option<(Seat, u64, bool)>>,
 }
 
 /// One node's view of its cluster.
@@ -110,6 +119,7 @@ pub(crate) struct ClusterContext {
     /// The clients connected to this node.
     pub(crate) clients: ConnectedClients,
     pub(crate) queries: QueryHandlers,
+    pub(crate) copy_check: CopyCheck,
     pub(crate) witness: Witness,
     pub(crate) mirror: Arc<Mirror>,
     /// A shard map that a member has reported, and that this node has yet to adopt.
@@ -199,6 +209,7 @@ impl ClusterContext {
             hook_registry: HookRegistry::default(),
             clients: ConnectedClients::default(),
             queries: QueryHandlers::default(),
+            copy_check: CopyCheck::default(),
             witness: Witness::default(),
             mirror,
             reported_map: Mutex::default(),
@@ -335,6 +346,12 @@ impl ClusterContext {
 
     pub(crate) fn session(&self, peer: Member) -> Option<Session> {
         lock(&self.sessions).get(&peer).copied()
+    }
+
+    /// Returns the seat that a peer has asked for in its current session, and whether it has it.
+    pub(crate) fn seat_of(&self, peer: Member) -> Option<(Seat, bool)> {
+        let (seat, session, is_seated) = (*lock(&self.witness.asked))?;
+        (seat.member == peer && self.session(peer)?.number == session).then_some((seat, is_seated))
     }
 
     /// Returns whether this node is the cluster leader, which is the leader of shard 0.

@@ -25,7 +25,7 @@ pub(crate) fn send_hello(shared: &ClusterContext, peer: Member) {
         let known = shared.gate.is_admitted(peer);
         let times = Some(Times::of(&shared.config));
         let lineage_term = shared.lineage_term();
-        let counters = lock(&shared.witness.counters).as_ref().map(|it| it.of(peer));
+        let counters = lock(&shared.copy_check.counters).as_ref().map(|it| it.of(peer));
         let hello = Message::Hello { cluster_id, cluster, known, times, lineage_term, counters };
         shared.calls.tell(peer, &hello);
     }
@@ -38,7 +38,7 @@ pub(crate) fn admit_peer(
     (peer, session): (Member, u64),
     theirs: Option<Counters>,
 ) -> bool {
-    let is_outdated = lock(&shared.witness.counters).as_mut().is_some_and(|ours| {
+    let is_outdated = lock(&shared.copy_check.counters).as_mut().is_some_and(|ours| {
         theirs.into_iter().for_each(|theirs| ours.receive(peer, theirs));
         ours.outdated_by.is_some()
     });
@@ -49,7 +49,7 @@ pub(crate) fn admit_peer(
         shared.gate.admit(peer, session);
     }
     if is_news {
-        shared.witness.changed.notify_one();
+        shared.copy_check.changed.notify_one();
     }
     !is_outdated
 }

@@ -328,7 +328,8 @@ impl ManagerState {
         // Send this before any transfer, because the next leader continues from it.
         self.send_overview(&view);
         let mut recorded = Ok(());
-        for step in plan_within(&self.decider.records.state, &view, bound) {
+        let has_witness = !self.shared.config.witness.url.is_empty();
+        for step in plan_within(&self.decider.records.state, &view, bound, has_witness) {
             match step {
                 Step::Record(event) if recorded.is_ok() => {
                     recorded = self.decider.records.record(&event).await;
@@ -408,8 +409,9 @@ impl ManagerState {
         let mut status = overview(state, view, moves);
         // A group also goes unreported for a moment whenever its leader changes.
         let is_silent = shared.silent_for(&view.groups).iter().any(|it| it.1 >= REPORT_GRACE);
-        status.failures_survived =
-            Some(if is_silent { 0 } else { failures_survived(state, view, &shared.impaired()) });
+        let is_protected = lock(&shared.witness.status).protected;
+        let survived = || failures_survived(state, view, &shared.impaired(), is_protected);
+        status.failures_survived = Some(if is_silent { 0 } else { survived() });
         let health = Some(HealthSummary::of(state.in_phase(&[Phase::Joined]), view));
         let overview =
             Overview { term, status: Box::new(status), health, mirror: self.offer.clone() };

@@ -19,3 +19,4 @@ pub(crate) mod readiness;
 pub(crate) mod request_handler;
 mod split;
 pub(crate) mod state_store;
+pub(crate) mod witness;

@@ -20,13 +20,13 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Saves and sends the counters until the node stops.
 pub(crate) async fn run(shared: Arc<ClusterContext>) {
-    let witness = &shared.witness;
-    let current = || lock(&witness.counters).clone();
+    let check = &shared.copy_check;
+    let current = || lock(&check.counters).clone();
     let Some(mut saved) = current() else { return };
     // The progress of the log when each peer's counter was last raised.
     let mut raised_at = BTreeMap::<Member, u64>::new();
     loop {
-        let _ = timeout(INTERVAL, witness.changed.notified()).await;
+        let _ = timeout(INTERVAL, check.changed.notified()).await;
         // Once the log has stopped, the directory may belong to another process.
         let Some(mut next) = current().filter(|_| shared.log_failure().is_none()) else { return };
         let progress = progress(&shared);
@@ -41,7 +41,7 @@ pub(crate) async fn run(shared: Arc<ClusterContext>) {
         if is_durable {
             // A peer that has sent its first counters meanwhile was not raised in the file.
             due.retain(|peer| next.of(*peer).own > 0);
-            lock(&witness.counters).iter_mut().for_each(|counters| counters.raise(&due));
+            lock(&check.counters).iter_mut().for_each(|counters| counters.raise(&due));
             for peer in due {
                 raised_at.insert(peer, progress);
                 send_hello(&shared, peer);
@@ -59,7 +59,7 @@ fn progress(shared: &ClusterContext) -> u64 {
 
 /// Writes the counters, and returns whether they are durable.
 async fn save(shared: &ClusterContext, counters: &PeerCounters) -> bool {
-    let _turn = shared.witness.saving.lock().await;
+    let _turn = shared.copy_check.saving.lock().await;
     let disk = shared.env.disk.clone();
     let dir = shared.config.node.data_dir.clone();
     let counters = counters.clone();

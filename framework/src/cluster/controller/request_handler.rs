@@ -27,7 +27,7 @@ use super::{
 use crate::{
     cluster::{
         data_dir::identity::Identity,
-        model::error::RejectReason,
+        model::{error::RejectReason, witness::Seat},
         planner::reachability::complement,
         protocol::wire::{Message, Reply, Report, Request, decode},
     },
@@ -171,6 +171,11 @@ impl RequestHandler {
                 shared.record_status(from, about, loads);
             }
             Message::Overview(overview) if known => shared.take_overview(from, overview),
+            Message::InSync { token, is_seated } if known => {
+                let seat = Seat { member: from, token };
+                *lock(&shared.witness.asked) = Some((seat, session, is_seated));
+            }
+            Message::InSync { .. } => {}
             // `Members` is only for clients.
             Message::Report(_) | Message::Overview(_) | Message::Members { .. } => {}
         }

@@ -1,6 +1,7 @@
 //! A node's data directory: its identity, its audit log, and setting it aside after corruption.
 
 pub(crate) mod audit;
+pub(crate) mod claim;
 pub(crate) mod counters;
 mod files;
 pub(crate) mod identity;

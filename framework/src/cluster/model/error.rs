@@ -377,6 +377,22 @@ pub enum ClusterError {
          cluster from a node whose data directory has no file named `mirror`, or restore a backup"
     )]
     NoStateReplica,
+    /// `witness.url` is set, but the program has no store to open it.
+    #[error(
+        "witness.url is set, but the program has not opened it; start the node with \
+         `start_with_admin`, or pass a `duractor_backup::witness::Witness` to \
+         `config.witness.set_store`"
+    )]
+    NoWitnessStore,
+    /// The node was running alone, and cannot check whether its data directory is an old copy.
+    #[error(
+        "this node was running alone, and cannot read its witness: {reason}; repair the witness, \
+         or unset witness.url if you are sure that the other node has not run alone since"
+    )]
+    WitnessUnreadable {
+        /// The cause of the failure.
+        reason: String,
+    },
 }
 
 /// Delegates to `Display`, so that `unwrap` and a `main` that returns this error print a readable

@@ -11,3 +11,4 @@ pub(crate) mod restore_error;
 pub(crate) mod site;
 pub mod state;
 pub mod view;
+pub(crate) mod witness;

@@ -50,11 +50,16 @@ pub enum Step {
 /// Returns the steps to take now, if every member is to replicate shard 0.
 #[must_use]
 pub fn plan(state: &ClusterState, view: &View) -> Vec<Step> {
-    plan_within(state, view, None)
+    plan_within(state, view, None, false)
 }
 
 /// Returns the steps to take now, with at most `bound` replicas of shard 0.
-pub(crate) fn plan_within(state: &ClusterState, view: &View, bound: Option<usize>) -> Vec<Step> {
+pub(crate) fn plan_within(
+    state: &ClusterState,
+    view: &View,
+    bound: Option<usize>,
+    has_witness: bool,
+) -> Vec<Step> {
     let mut steps: Vec<Step> =
         auto_events(state, view, bound.is_some()).into_iter().map(Step::Record).collect();
     let places = placement(state, view).places();
@@ -63,7 +68,8 @@ pub(crate) fn plan_within(state: &ClusterState, view: &View, bound: Option<usize
     let copied =
         |group: &&GroupReport| group.is_copy_in_progress() && !view.busy.contains(&group.shard);
     let moves = view.busy.len() + view.groups.values().filter(copied).count();
-    let mut planner = Planner { state, view, bound, held, moves, handing: view.handing.clone() };
+    let mut planner =
+        Planner { state, view, bound, held, has_witness, moves, handing: view.handing.clone() };
     let mut places: Vec<(ShardId, &Place)> = (0..).map(ShardId).zip(&places).collect();
     // Shards whose steps failed go last, oldest failure first, so that a few stuck shards cannot
     // block the rest.
@@ -83,6 +89,8 @@ struct Planner<'a> {
     bound: Option<usize>,
     /// Whether rebalancing is suspended.
     held: bool,
+    /// Whether a group with one voter is waiting for its second node to return.
+    has_witness: bool,
     moves: usize,
     handing: BTreeSet<Member>,
 }
@@ -160,8 +168,9 @@ impl Planner<'_> {
         let up = |member: &Member| self.view.up.contains_key(member);
         let stays = |member: &Member| self.state.keeps(*member);
         // While rebalancing is suspended, still finish changes in progress and remove members that
-        // must go.
-        if self.held && !group.changing && group.voters.iter().all(stays) {
+        // must go. A node that a witness has excluded gets its votes back too.
+        let is_alone = self.has_witness && group.voters.len() == 1;
+        if self.held && !is_alone && !group.changing && group.voters.iter().all(stays) {
             return group.voters.clone();
         }
         let mut target: BTreeSet<Member> = desired
@@ -181,11 +190,13 @@ impl Planner<'_> {
     /// In shard 0, the non-voting members are learners, up to the bound on its replicas. A
     /// member that is leaving, or is up while being removed, stays a learner until no other group
     /// contains it. In other shards, the learners are the members that were about to be promoted
-    /// when rebalancing was suspended; dropping them would mean copying everything again later.
+    /// when rebalancing was suspended, or that a witness has excluded; dropping them would mean
+    /// copying everything again later.
     fn learners(&self, group: &GroupReport, voters: &BTreeSet<Member>) -> BTreeSet<Member> {
         if group.shard != ShardId(0) {
+            let is_alone = self.has_witness && voters.len() == 1;
             let waits = |member: &Member| {
-                self.held && self.state.keeps(*member) && !voters.contains(member)
+                (self.held || is_alone) && self.state.keeps(*member) && !voters.contains(member)
             };
             return group.newcomers().filter(waits).collect();
         }

@@ -37,10 +37,16 @@ pub(crate) fn broken(me: Member, groups: &[GroupStatus]) -> impl Iterator<Item =
     })
 }
 
-/// Returns how many of a group's working voters can fail before it loses its quorum or, on shared
-/// storage, its last node.
-pub(crate) fn spare(state: &ClusterState, voters: usize, working: usize) -> u32 {
-    let needed = if state.has_shared_storage() { 1 } else { voters / 2 + 1 };
+/// Returns how many of a group's working voters can fail before it loses its quorum or, with shared
+/// storage or two nodes that a witness protects, its last node.
+pub(crate) fn spare(
+    state: &ClusterState,
+    voters: usize,
+    working: usize,
+    is_protected: bool,
+) -> u32 {
+    let needs_one = state.has_shared_storage() || (is_protected && voters == 2);
+    let needed = if needs_one { 1 } else { voters / 2 + 1 };
     working.saturating_sub(needed) as u32
 }
 
@@ -49,6 +55,7 @@ pub(crate) fn failures_survived(
     state: &ClusterState,
     view: &View,
     impaired: &BTreeSet<Replica>,
+    is_protected: bool,
 ) -> u32 {
     // A joint configuration needs two quorums, and a report does not tell their voters apart.
     if view.groups.values().any(|group| group.changing) {
@@ -65,7 +72,9 @@ pub(crate) fn failures_survived(
         let working = working.filter(|voter| !impaired.contains(&(group.shard, *voter)));
         distinct.insert((group.voters.len(), working.collect::<Vec<_>>()));
     }
-    let spares = distinct.iter().map(|(all, working)| spare(state, *all, linked(view, working)));
+    let spares = distinct
+        .iter()
+        .map(|(all, working)| spare(state, *all, linked(view, working), is_protected));
     spares.min().unwrap_or(0)
 }
 
@@ -119,7 +128,7 @@ mod tests {
         change(&mut view, &mut last);
         view.about.insert(m(5), last);
         let state = ClusterState { replication: 5, ..ClusterState::default() };
-        failures_survived(&state, &view, &impaired.iter().copied().collect())
+        failures_survived(&state, &view, &impaired.iter().copied().collect(), false)
     }
 
     #[test]

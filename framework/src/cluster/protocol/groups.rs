@@ -83,6 +83,18 @@ pub trait Groups: Journal {
         Box::pin(std::future::ready(Ok(false)))
     }
 
+    /// Makes this node the only voter of a group of two, once its witness has allowed that. Fails
+    /// if the journal cannot.
+    #[doc(hidden)]
+    fn continue_without(
+        &self,
+        shard: ShardId,
+        peer: Member,
+    ) -> BoxFuture<'_, Result<(), JournalError>> {
+        let reason = format!("this journal needs the vote of {peer}");
+        Box::pin(std::future::ready(Err(JournalError::Membership { shard, reason })))
+    }
+
     /// Returns whether [`split`](Self::split), [`adopt_shard_map`](Self::adopt_shard_map) and
     /// [`Journal::shard_map`] are implemented. Otherwise the cluster rejects splits.
     fn can_split(&self) -> bool {
@@ -131,6 +143,7 @@ impl Groups for LogJournal {
         fn limit_lease(election_max_ms: u64);
         fn reclaim(shard: ShardId, cleanup: BoxFuture<'static, Result<(), String>>)
             -> Pending<'_, bool>;
+        fn continue_without(shard: ShardId, peer: Member) -> Pending<'_, ()>;
         fn split(shard: ShardId, epoch: Term, pinned: Vec<EntityId>) -> Pending<'_, ShardMap>;
         fn adopt_shard_map(map: ShardMap) -> Pending<'_, ()>;
     }

@@ -100,6 +100,13 @@ pub(crate) enum Message {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         splits: Vec<Split>,
     },
+    /// Asks the other of two nodes for a seat in the witness. Requires protocol version 6.
+    InSync {
+        /// The number that identifies the sender's process.
+        token: u64,
+        /// Whether the sender reaches its witness, and has found its seat there.
+        is_seated: bool,
+    },
 }
 
 /// A node's report on itself and on the groups that it leads.

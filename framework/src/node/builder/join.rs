@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 use super::NodeBuilder;
 use crate::{
     cluster::{Cluster, ClusterComponents, ClusterError, Phase, RejectReason, restoring::Restorer},
-    config::{Config, EncryptionSection, backend::Backend},
+    config::{Config, EncryptionSection, backend::Backend, witness::WitnessStore},
     node::Node,
     runtime::error::NodeError,
 };
@@ -148,6 +148,17 @@ impl NodeBuilder {
         self
     }
 
+    /// Sets the store that `witness.url` names.
+    ///
+    /// This has no effect without [`Node::clustered`]. For a cluster that you start yourself, use
+    /// [`WitnessSection::set_store`](crate::config::witness::WitnessSection::set_store).
+    pub fn witness(mut self, store: impl WitnessStore) -> Self {
+        if let Some(cluster_setup) = &mut self.cluster_setup {
+            cluster_setup.config.witness.set_store(store);
+        }
+        self
+    }
+
     /// Rejects storage settings that the node would otherwise ignore.
     pub(super) fn check_storage(&self) -> Result<(), NodeError> {
         let sets_url = |config: &Config| !config.journal.url.is_empty();
@@ -159,6 +170,10 @@ impl NodeBuilder {
             "with journal.url, snapshots are in the database; remove the call to `snapshots`"
         } else if self.storage.config.as_ref().is_some_and(sets_url) && !has_url {
             "journal.url needs a cluster node, even if it is the only one; use `Node::clustered`"
+        } else if self.config().is_none()
+            && self.storage.config.as_ref().is_some_and(|it| !it.witness.url.is_empty())
+        {
+            "witness.url needs a cluster of two nodes; use `Node::clustered`"
         } else {
             return Ok(());
         };

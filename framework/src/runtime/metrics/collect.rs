@@ -143,6 +143,10 @@ fn entities(out: &mut Collected, shared: &NodeContext, kinds: &AllKinds) {
 fn members(out: &mut Collected, status: &ClusterStatus) {
     out.gauge(names::PROBLEMS, status.problems.len() as u64);
     out.gauge(names::FAILURES_SURVIVED, status.failures_survived);
+    if let Some(witness) = status.witness {
+        out.gauge(names::SINGLE_COPY, witness.single_copy);
+        out.gauge(names::WITNESS_REACHABLE, witness.reachable);
+    }
     out.gauge(names::CLIENTS, status.clients as u64);
     let failed = status.groups.iter().filter(|group| group.problem.is_some());
     out.gauge(names::REPLICAS_FAILED, failed.count() as u64);

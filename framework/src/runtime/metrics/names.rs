@@ -94,6 +94,8 @@ names! {
     PROBLEMS = "duractor_problems": "Problems in the node's cluster status.";
     FAILURES_SURVIVED = "duractor_failures_survived":
         "Nodes that can still fail before a shard stops accepting writes.";
+    SINGLE_COPY = "duractor_witness_single_copy": "1 if writes are acknowledged from one disk.";
+    WITNESS_REACHABLE = "duractor_witness_reachable": "1 if this node can use its witness.";
     PEER_DOWN = "duractor_peer_down": "1 if this node cannot reach the member.";
     CLIENTS = "duractor_clients_connected": "Clients connected to this node.";
     LINK_SENT = "duractor_link_sent_bytes_total": "Bytes sent to a node, or to all clients.";

@@ -6,6 +6,7 @@
 //! SPLITS-13                     the shard map with 13 shards (see `splits`); only after a split
 //! SCRUB                         how far the scrub has got (see `progress`); optional
 //! PEERS                         the framework's counters, by which it detects an old copy
+//! WITNESS                       the framework's claim to continue without its second node
 //! 0000000000000007.log          segment 7: frames in write order
 //! 0000000000000001-0000000000000006.g2.sealed
 //!                               segments 1 to 6 merged: frames sorted by entity, then an index

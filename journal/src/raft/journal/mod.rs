@@ -1,5 +1,6 @@
 //! The `Journal` implementation that runs Raft groups on the node's log.
 
+mod alone;
 mod lineage;
 mod moved;
 mod operations;

@@ -7,7 +7,11 @@ use super::LogJournal;
 use crate::{
     error::JournalError,
     id::ShardId,
-    raft::{reclaim::removed_at, status::Role, supervisor::SupervisorMessage},
+    raft::{
+        reclaim::removed_at,
+        status::Role,
+        supervisor::{Job, SupervisorMessage},
+    },
 };
 
 impl LogJournal {
@@ -41,7 +45,8 @@ impl LogJournal {
                 return Ok(false);
             }
             let (done, dropped) = oneshot::channel();
-            let _ = self.supervisor.cast(SupervisorMessage::Reclaim(shard, cleanup, done));
+            let _ =
+                self.supervisor.cast(SupervisorMessage::Run(shard, Job::Reclaim(cleanup), done));
             let dropped = dropped.await.map_err(|_| JournalError::Closed)?;
             dropped.map(|()| true).map_err(|reason| JournalError::Unavailable { shard, reason })
         })

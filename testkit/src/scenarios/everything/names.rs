@@ -27,6 +27,7 @@ named_enum! {
         Encryption = "encryption",
         /// The machines themselves. Every seed has them, so they are in no pair.
         Nodes = "nodes",
+        Witness = "witness",
     }
     pub(crate) fn name;
     const ALL: &[Self];
@@ -40,7 +41,7 @@ impl Name {
 
     /// Returns whether Duractor refuses to run both features in one cluster.
     pub(crate) fn excludes(self, other: Self) -> bool {
-        let needs_the_log = |name| matches!(name, Self::Splits | Self::Restores);
+        let needs_the_log = |name| matches!(name, Self::Splits | Self::Restores | Self::Witness);
         (self == Self::Postgres && needs_the_log(other))
             || (other == Self::Postgres && needs_the_log(self))
     }

@@ -43,6 +43,10 @@ bugs! {
         ActorAskedAgain = "actor-asked-again", plants node_defect::ActorAskedAgain;
         /// A lost fragment of a redundant backup counts as repaired without being written.
         RepairUnwritten = "repair-unwritten", plants backup::RepairUnwritten;
+        /// One of two nodes continues alone without being in sync.
+        StaleTakesOver = "stale-takes-over", plants node_defect::StaleTakesOver;
+        /// An old copy of a node that was alone does not check the witness.
+        OldClaimAccepted = "old-claim-accepted", plants node_defect::OldClaimAccepted;
     }
     const ALL: &[Self];
 }
@@ -68,6 +72,8 @@ impl Defect {
             Self::StepRepeated => (&[Name::Workflows], "snapshots_removed"),
             Self::ActorAskedAgain => (&[Name::Actors], "snapshots_removed"),
             Self::RepairUnwritten => (&[Backups], "snapshots_removed"),
+            Self::StaleTakesOver => (&[Name::Witness], "stale_node_started"),
+            Self::OldClaimAccepted => (&[Name::Witness], "old_copy_alone"),
         };
         plan.is_redundant = self == Self::RepairUnwritten;
         // The features that change the machines or the history would hide some bugs.

@@ -102,6 +102,11 @@ impl Bucket {
         self.location(Some(process), node.keyring(), node.env().clone())
     }
 
+    /// Returns the store for a process, with a single location.
+    pub(crate) fn store(self: &Arc<Self>, process: Arc<Process>) -> Arc<dyn Store> {
+        Arc::new(Client { bucket: self.clone(), process: Some(process), location: None })
+    }
+
     fn location(
         self: &Arc<Self>,
         process: Option<&Arc<Process>>,

@@ -12,6 +12,7 @@ mod prometheus;
 mod released;
 mod s3;
 mod schemathesis;
+mod witness;
 
 use std::path::PathBuf;
 
@@ -55,6 +56,14 @@ impl Cluster {
         variables: &[(&str, &str)],
         more: &[&str],
     ) -> Self {
+        let mut cluster = Self::prepare(ports, variables, more);
+        cluster.processes = cluster.commands.iter_mut().map(|it| it.spawn().unwrap()).collect();
+        cluster.wait_healthy().await;
+        cluster
+    }
+
+    /// Writes the nodes' files, and starts no process.
+    fn prepare(ports: &[SocketAddr], variables: &[(&str, &str)], more: &[&str]) -> Self {
         let (dir, n) = (tempfile::tempdir().unwrap(), ports.len() / 3);
         let (service, admin) = (ports[n..2 * n].to_vec(), ports[2 * n..].to_vec());
         let (path, cluster) = (dir.path().to_owned(), "orders".to_owned());
@@ -78,11 +87,8 @@ impl Cluster {
             command
         };
         let configs = certs::write(&options, &ports[..n]).unwrap();
-        let mut commands: Vec<_> = configs.iter().enumerate().map(command).collect();
-        let processes = commands.iter_mut().map(|command| command.spawn().unwrap()).collect();
-        let cluster = Self { processes, service, admin, dir, commands };
-        cluster.wait_healthy().await;
-        cluster
+        let commands = configs.iter().enumerate().map(command).collect();
+        Self { processes: Vec::new(), service, admin, dir, commands }
     }
 
     /// Starts the process at this index again, after it has exited.

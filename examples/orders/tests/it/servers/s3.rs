@@ -5,12 +5,12 @@ use tokio::io::AsyncRead;
 use super::{PATIENCE, eventually};
 use crate::prelude::*;
 
-const USER: &str = "test-user";
-const PASSWORD: &str = "test-password";
+pub(super) const USER: &str = "test-user";
+pub(super) const PASSWORD: &str = "test-password";
 /// Text in the drill's payloads, request ids and entity keys.
 const MARKERS: [&str; 3] = ["customer-", "-step-", "buyer-"];
 
-async fn start_minio(dir: &Path, address: SocketAddr) -> Child {
+pub(super) async fn start_minio(dir: &Path, address: SocketAddr) -> Child {
     let minio = Command::new("minio")
         .args(["server", "--quiet", "--address", &address.to_string(), "--certs-dir"])
         .args([dir.join("certs"), dir.join("store")])

@@ -18,6 +18,7 @@ mod splits;
 mod tenants;
 mod transactions;
 mod watches;
+mod witness;
 mod workflows;
 
 use super::{names::Name, run::Run, swarm::Feature};
@@ -42,5 +43,6 @@ pub(crate) fn create(name: Name, run: &Arc<Run>, rng: &mut Rng) -> Arc<dyn Featu
         Name::Restores => Arc::new(restores::Restores),
         Name::Encryption => Arc::new(encryption::Encryption::new(run, rng)),
         Name::Nodes => Arc::new(nodes::Nodes),
+        Name::Witness => Arc::new(witness::Witness::new(run, rng)),
     }
 }

@@ -87,6 +87,8 @@ fn inject(world: &Arc<World>, rng: &mut Rng) {
         5 | 6 => (Fault::Partition, NodeFault::Partition(rng.chance(0.6).then_some(other))),
         7 => (Fault::Freeze, NodeFault::Freeze),
         8..=10 => (Fault::HandOver, NodeFault::HandOver),
+        // One of two nodes does not continue if it also restarts before it has taken over.
+        11 if world.has(Name::Witness) => return,
         11 if world.is_whole() && rng.chance(0.5) => (Fault::LostDisk, NodeFault::LostDisk),
         _ => return,
     };

@@ -1,0 +1,284 @@
+//! Two real processes and a witness, which lose each node and then their link, under load.
+
+use std::{
+    collections::BTreeMap,
+    os::unix::fs::symlink,
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+};
+
+use tokio::task::JoinSet;
+
+use super::{
+    Cluster, attempt, eventually, request,
+    s3::{PASSWORD, USER, start_minio},
+    until,
+};
+use crate::prelude::*;
+
+/// The number of writes that show that a node serves.
+const ENOUGH: usize = 20;
+/// The number of writes that a node must fail, which takes several times as long as a takeover.
+const FAILURES: usize = 24;
+const WRITERS: usize = 4;
+
+/// Forwards the connections to one node. While the link is cut, it passes nothing on.
+async fn forward(listener: TcpListener, to: SocketAddr, is_cut: Arc<AtomicBool>) {
+    let mut connections = JoinSet::new();
+    while let Ok((mut from, _)) = listener.accept().await {
+        let is_cut = is_cut.clone();
+        connections.spawn(async move {
+            let mut to = TcpStream::connect(to).await?;
+            from.set_nodelay(true).and(to.set_nodelay(true))?;
+            let wait = async |cut| {
+                while is_cut.load(SeqCst) != cut {
+                    sleep(Duration::from_millis(5)).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                () = wait(true) => wait(false).await,
+                _ = tokio::io::copy_bidirectional(&mut from, &mut to) => {}
+            }
+            std::io::Result::Ok(())
+        });
+    }
+}
+
+/// What the writers have seen since the last [`Pair::step`].
+#[derive(Default, Clone, Copy)]
+struct Counts {
+    acknowledged: [usize; 2],
+    failed: [usize; 2],
+}
+
+#[derive(Default)]
+struct Load {
+    step: usize,
+    counts: Counts,
+    /// The customer of each acknowledged order, by the order's id.
+    orders: BTreeMap<String, String>,
+}
+
+/// Places orders on one node forever.
+async fn write(address: SocketAddr, (at, writer): (usize, usize), load: Arc<Mutex<Load>>) {
+    let url = format!("http://{address}/orders");
+    for n in 0.. {
+        let (key, step) = (format!("c{at}-{writer}-{n}"), load.lock().unwrap().step);
+        let line = json!({ "sku": "tea", "quantity": 1, "unit_cents": 100 });
+        let order = json!({ "customer": key, "lines": [line] });
+        let limit = Duration::from_secs(1);
+        let pace = sleep(limit);
+        let reply = attempt(&Method::POST, &url, &key, &order, limit).await;
+        let id = reply.filter(|it| it.0.is_success()).map(|it| it.1["id"].as_str().unwrap().into());
+        {
+            let mut load = load.lock().unwrap();
+            // A write that began before a fault says nothing about the time after it.
+            let weight = usize::from(load.step == step);
+            let Counts { acknowledged, failed } = &mut load.counts;
+            (if id.is_some() { acknowledged } else { failed })[at] += weight;
+            load.orders.extend(id.clone().map(|id| (id, key)));
+        }
+        if id.is_some() { sleep(Duration::from_millis(50)).await } else { pace.await }
+    }
+}
+
+struct Pair {
+    cluster: Cluster,
+    is_cut: Arc<AtomicBool>,
+    load: Arc<Mutex<Load>>,
+    writers: JoinSet<()>,
+    _links: JoinSet<()>,
+}
+
+impl Pair {
+    async fn start(variables: &[(&str, &str)]) -> Self {
+        let ports = free_addresses(6).unwrap();
+        let mut cluster = Cluster::prepare(&ports, variables, &[]);
+        let is_cut = Arc::new(AtomicBool::new(false));
+        let mut links = JoinSet::new();
+        let mut seeds = Vec::new();
+        for (command, to) in cluster.commands.iter_mut().zip(ports) {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            seeds.push(listener.local_addr().unwrap().to_string());
+            command.env("DURACTOR_NET_ADVERTISE", seeds.last().unwrap());
+            links.spawn(forward(listener, to, is_cut.clone()));
+        }
+        for command in &mut cluster.commands {
+            command.env("DURACTOR_DISCOVERY_SEEDS", seeds.join(","));
+            // The command can then be repeated, although it has `--bootstrap`.
+            command.env("DURACTOR_CLUSTER_BOOTSTRAP_EXPECT", "2");
+            cluster.processes.push(command.spawn().unwrap());
+        }
+        let load = Arc::<Mutex<Load>>::default();
+        let mut writers = JoinSet::new();
+        for id in (0..2).flat_map(|at| (0..WRITERS).map(move |writer| (at, writer))) {
+            writers.spawn(write(cluster.service[id.0], id, load.clone()));
+        }
+        let pair = Self { cluster, is_cut, load, writers, _links: links };
+        pair.until_protected().await;
+        pair
+    }
+
+    async fn get(&self, at: usize, path: &str) -> Option<Value> {
+        let url = format!("http://{}{path}", self.cluster.admin[at]);
+        Some(request(Method::GET, &url, &Value::Null).await?.1)
+    }
+
+    async fn status(&self, at: usize) -> Value {
+        self.get(at, "/api/v1/cluster/status").await.unwrap_or_default()
+    }
+
+    /// Counts the writes that begin from now on, until the counts meet a condition.
+    async fn step(&self, what: &str, holds: impl Fn(Counts) -> bool) -> Counts {
+        {
+            let mut load = self.load.lock().unwrap();
+            (load.step, load.counts) = (load.step + 1, Counts::default());
+        }
+        let began = Instant::now();
+        let counts = async || Some(self.load.lock().unwrap().counts).filter(|it| holds(*it));
+        let counts = eventually(what, counts).await;
+        println!("{what}: after {:?}", began.elapsed());
+        counts
+    }
+
+    async fn until_protected(&self) {
+        for at in 0..2 {
+            let is_protected = async || {
+                let status = self.status(at).await;
+                status["witness"]["protected"] == true && status["failures_survived"] == 1
+            };
+            until("both nodes are in sync", is_protected).await;
+        }
+        self.step("both nodes serve", |it| it.acknowledged.iter().all(|n| *n >= ENOUGH)).await;
+    }
+
+    /// Kills a node, or else cuts the link.
+    async fn fail(&mut self, victim: Option<usize>) {
+        match victim {
+            Some(at) => self.cluster.processes[at].kill().await.unwrap(),
+            None => {
+                self.is_cut.store(true, SeqCst);
+                for at in 0..2 {
+                    let is_down = async || self.status(at).await["nodes"][1 - at]["up"] == false;
+                    until("the link is down", is_down).await;
+                }
+            }
+        }
+    }
+
+    async fn repair(&mut self, victim: Option<usize>) {
+        victim.into_iter().for_each(|at| self.cluster.restart(at));
+        self.is_cut.store(false, SeqCst);
+        self.until_protected().await;
+    }
+
+    /// Checks that exactly one node serves and says that writes have one copy, and returns it.
+    async fn expect_one_alone(&self) -> usize {
+        let first = self.step("a node takes over", |it| it.acknowledged != [0, 0]).await;
+        let at = usize::from(first.acknowledged[1] > 0);
+        let is_clear =
+            |it: Counts| it.acknowledged[at] >= ENOUGH && it.failed[1 - at] >= WRITERS * 2;
+        let counts = self.step("it serves alone", is_clear).await;
+        assert_eq!(first.acknowledged[1 - at] + counts.acknowledged[1 - at], 0, "both serve");
+        let status = self.status(at).await;
+        assert_eq!(status["witness"]["single_copy"], true, "{status}");
+        assert!(status["problems"].to_string().contains("have only one copy"), "{status}");
+        let metrics = self.get(at, "/metrics").await.unwrap();
+        assert!(metrics.as_str().unwrap().contains("\nduractor_witness_single_copy 1"));
+        at
+    }
+
+    async fn expect_no_writes(&self) {
+        let counts = self.step("writes fail", |it| it.failed.iter().all(|n| *n >= FAILURES)).await;
+        assert_eq!(counts.acknowledged, [0, 0]);
+    }
+
+    /// Checks that one node has every acknowledged order.
+    async fn check_orders(&self, at: usize) {
+        let orders = self.load.lock().unwrap().orders.clone();
+        for (id, customer) in &orders {
+            let url = format!("http://{}/orders/{id}", self.cluster.service[at]);
+            let read = async || {
+                request(Method::GET, &url, &Value::Null).await.filter(|it| !it.0.is_server_error())
+            };
+            let (status, order) = eventually("an order can be read", read).await;
+            assert_eq!((status, &order["customer"]), (StatusCode::OK, &json!(customer)), "{id}");
+        }
+        println!("node {} has all {} acknowledged orders", at + 1, orders.len());
+    }
+}
+
+/// Runs each fault with the witness, and then without it.
+async fn drill(variables: &[(&str, &str)], set_reachable: impl AsyncFn(bool)) {
+    let mut pair = Pair::start(variables).await;
+    for has_witness in [true, false] {
+        for victim in [Some(0), Some(1), None] {
+            println!("witness: {has_witness}; killed: {victim:?}");
+            if !has_witness {
+                set_reachable(false).await;
+                let is_reported = async || pair.status(0).await["witness"]["reachable"] == false;
+                until("the outage is reported", is_reported).await;
+                let serve = |it: Counts| it.acknowledged.iter().all(|n| *n >= ENOUGH);
+                pair.step("both nodes serve without the witness", serve).await;
+            }
+            pair.fail(victim).await;
+            if !has_witness {
+                pair.expect_no_writes().await;
+                set_reachable(true).await;
+            }
+            assert_ne!(Some(pair.expect_one_alone().await), victim);
+            pair.repair(victim).await;
+        }
+    }
+    pair.writers.shutdown().await;
+    // Each node is read while it is the only one.
+    for at in 0..2 {
+        pair.fail(Some(1 - at)).await;
+        pair.check_orders(at).await;
+        pair.cluster.restart(1 - at);
+        for at in 0..2 {
+            let is_protected = async || pair.status(at).await["witness"]["protected"] == true;
+            until("both nodes are in sync", is_protected).await;
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "slow; .ci/servers runs it"]
+async fn one_node_continues_with_a_witness_in_a_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    fs::create_dir(dir.join("up")).unwrap();
+    fs::write(dir.join("down"), "a path through a file cannot be used").unwrap();
+    let set_reachable = async |is_reachable| {
+        symlink(if is_reachable { "up" } else { "down" }, dir.join("next")).unwrap();
+        fs::rename(dir.join("next"), dir.join("share")).unwrap();
+    };
+    set_reachable(true).await;
+    let url = format!("file://{}/share/orders", dir.display());
+    drill(&[("DURACTOR_WITNESS_URL", &url)], set_reachable).await;
+}
+
+#[tokio::test]
+#[ignore = "needs minio; .ci/servers installs it"]
+async fn one_node_continues_with_a_witness_in_s3() {
+    let (dir, address) = (tempfile::tempdir().unwrap(), free_addresses(1).unwrap()[0]);
+    fs::create_dir_all(dir.path().join("store/witness")).unwrap();
+    let minio = start_minio(dir.path(), address).await;
+    let id = minio.id().unwrap().to_string();
+    // A paused server keeps the requests that it has received, and executes them late.
+    let set_reachable = async |is_reachable| {
+        let signal = if is_reachable { "-CONT" } else { "-STOP" };
+        assert!(Command::new("kill").args([signal, &id]).status().await.unwrap().success());
+    };
+    let url = format!("s3://witness/orders?endpoint=http://{address}");
+    let variables = [
+        ("DURACTOR_WITNESS_URL", url.as_str()),
+        ("AWS_ACCESS_KEY_ID", USER),
+        ("AWS_SECRET_ACCESS_KEY", PASSWORD),
+    ];
+    drill(&variables, set_reachable).await;
+}

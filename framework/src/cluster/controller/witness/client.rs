@@ -1,0 +1,53 @@
+//! A node's requests to its witness.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::timeout;
+
+use crate::{
+    cluster::model::witness::Record,
+    config::witness::{WitnessFuture, WitnessStore},
+};
+
+/// How long a node waits for the witness before it reports it as unreachable.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A version of the record, with its number. Version 0 is empty, and is not stored.
+pub(super) type Version = (u64, Record);
+
+/// The client for one cluster's record.
+pub(super) struct Client {
+    store: Arc<dyn WitnessStore>,
+    cluster_id: u64,
+    /// A read that has timed out. It is resumed, because each new one could block another thread
+    /// on a share that hangs.
+    reading: Option<WitnessFuture<Option<(u64, Vec<u8>)>>>,
+}
+
+fn timed_out() -> String {
+    format!("no response within {} s", TIMEOUT.as_secs())
+}
+
+impl Client {
+    pub(super) fn new(store: Arc<dyn WitnessStore>, cluster_id: u64) -> Self {
+        Self { store, cluster_id, reading: None }
+    }
+
+    /// Reads the newest version. It may be outdated on return, in which case a write fails.
+    pub(super) async fn read(&mut self) -> Result<Version, String> {
+        let reading = self.reading.get_or_insert_with(|| self.store.newest(self.cluster_id));
+        let read = timeout(TIMEOUT, reading).await.map_err(|_| timed_out())?;
+        self.reading = None;
+        match read.map_err(|error| error.to_string())? {
+            Some((number, bytes)) => Ok((number, Record::decode(&bytes)?)),
+            None => Ok(Version::default()),
+        }
+    }
+
+    /// Writes a version, or returns `false` if it exists. After an error, it may still be written.
+    pub(super) async fn create(&mut self, (number, record): &Version) -> Result<bool, String> {
+        let created =
+            timeout(TIMEOUT, self.store.create(self.cluster_id, *number, record.encode()));
+        created.await.map_err(|_| timed_out())?.map_err(|error| error.to_string())
+    }
+}

@@ -1,0 +1,67 @@
+//! The file `log/WITNESS`, which exists while a node has a [claim](crate::cluster::model::witness)
+//! to continue alone. It has the format of the [identity](super::identity).
+
+use std::{io, path::Path};
+
+use duractor_journal::{Member, disk::Disk};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    files::{if_found, read_file},
+    identity::{Identity, verified, write_atomically},
+};
+
+const FILE: &str = "WITNESS";
+/// The only format so far.
+const FORMAT: u32 = 1;
+
+/// The contents of the file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Claim {
+    format: u32,
+    cluster_id: u64,
+    member: Member,
+    /// The random number that identifies the claim in the record.
+    pub(crate) id: u64,
+    /// The version of the record that granted the claim. `None` until that is known.
+    pub(crate) granted: Option<u64>,
+}
+
+impl Claim {
+    pub(crate) fn new(identity: &Identity, id: u64) -> Self {
+        let member = identity.member();
+        Self { format: FORMAT, cluster_id: identity.cluster_id, member, id, granted: None }
+    }
+
+    /// Reads the claim in a data directory. One from before a forced cluster is ignored, and so is
+    /// a damaged one, which only keeps the node from continuing alone in further groups.
+    pub(crate) fn read(disk: &dyn Disk, dir: &Path, identity: &Identity) -> Option<Self> {
+        let path = dir.join("log").join(FILE);
+        let bytes = read_file(disk, &path).map_err(|error| error.to_string());
+        let read = bytes.and_then(|bytes| bytes.as_deref().map(parse).transpose());
+        let warn = |reason: &String| {
+            tracing::warn!(path = %path.display(), reason, "cannot read the claim to the witness");
+        };
+        let is_own =
+            |it: &Self| (it.cluster_id, it.member) == (identity.cluster_id, identity.member());
+        read.inspect_err(warn).ok().flatten().filter(is_own)
+    }
+
+    /// Writes the file atomically and durably, or removes it if there is no claim.
+    pub(crate) fn save(claim: Option<Self>, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+        let dir = dir.join("log");
+        let Some(claim) = claim else {
+            if_found(disk.remove(&dir.join(FILE)))?;
+            return disk.sync_dir(&dir);
+        };
+        write_atomically(disk, &dir, FILE, &serde_json::to_string(&claim)?)
+    }
+}
+
+fn parse(bytes: &[u8]) -> Result<Claim, String> {
+    let read: Claim = serde_json::from_str(verified(bytes)?).map_err(|it| it.to_string())?;
+    match read.format {
+        FORMAT => Ok(read),
+        format => Err(format!("this release cannot read format {format}")),
+    }
+}

@@ -1,0 +1,86 @@
+//! The witness's record of which nodes are in sync, and the rules for changing it. Pure.
+//!
+//! A *seat* lets one process of a node continue alone. Only the other node grants it, in its own
+//! witness, while both vote in every group. Two nodes with different witnesses therefore never both
+//! have a seat, and a restarted node, which may run on an old copy, needs a new one.
+//!
+//! A *claim* removes the other node's seat, and only its holder ends it.
+
+use duractor_journal::Member;
+use serde::{Deserialize, Serialize};
+
+/// The only format so far.
+const FORMAT: u32 = 1;
+
+/// A process of a member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Seat {
+    pub(crate) member: Member,
+    /// A random number that the process chose when it started.
+    pub(crate) token: u64,
+}
+
+/// One version of the record.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Record {
+    format: u32,
+    /// The processes that have every acknowledged write.
+    in_sync: Vec<Seat>,
+    /// Set while the only one of them may continue alone. Its data directory has the same number.
+    claim: Option<u64>,
+}
+
+impl Default for Record {
+    fn default() -> Self {
+        Self { format: FORMAT, in_sync: Vec::new(), claim: None }
+    }
+}
+
+impl Record {
+    /// Returns the record with which a process claims to continue alone.
+    pub(crate) fn claimed(by: Seat, claim: u64) -> Self {
+        Self { in_sync: vec![by], claim: Some(claim), ..Self::default() }
+    }
+
+    /// Returns the record that ends any claim, and has these seats.
+    pub(crate) fn seating(peer: Seat, own: Option<Seat>) -> Self {
+        Self { in_sync: own.into_iter().chain([peer]).collect(), ..Self::default() }
+    }
+
+    /// Returns the member that may continue alone.
+    pub(crate) fn holder(&self) -> Option<Member> {
+        self.claim.and(self.in_sync.first()).map(|seat| seat.member)
+    }
+
+    pub(crate) fn has_seat(&self, seat: Seat) -> bool {
+        self.in_sync.contains(&seat)
+    }
+
+    pub(crate) fn has_claim(&self, claim: u64) -> bool {
+        self.claim == Some(claim)
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(self).unwrap_or_default()
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, String> {
+        let read: Self = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
+        match read.format {
+            FORMAT => Ok(read),
+            format => Err(format!("this release cannot read format {format} of the record")),
+        }
+    }
+}
+
+/// The state of a two-node cluster with a [witness](crate::config::witness), as one node sees it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct WitnessStatus {
+    /// Whether some shard acknowledges writes that are on only one disk.
+    pub single_copy: bool,
+    /// Whether this node's latest request to the witness succeeded.
+    pub reachable: bool,
+    /// Whether both nodes are in sync, and either would continue if the other failed.
+    pub protected: bool,
+}

@@ -1,0 +1,266 @@
+//! Two nodes and a witness, which is slow and fails.
+//!
+//! The two nodes are never both the only voter of a shard. A node that is not in sync, or that
+//! cannot reach the witness, never takes over.
+
+use duractor::cluster::{Cluster, status::WitnessStatus};
+
+use super::super::prelude::*;
+
+const SECOND: NodeId = NodeId(2);
+/// Several times as long as a takeover needs.
+const TAKEOVER_MS: u64 = 4_000;
+/// An outage that lasts until it is ended.
+const OUTAGE: Duration = Duration::from_secs(3_600);
+const DIARIES: [usize; 4] = [0, 1, 2, 3];
+
+pub(crate) struct Witness {
+    /// All deployments share it.
+    bucket: Arc<Bucket>,
+    /// What the second node sees instead, as if it had not mounted the share.
+    stray: Lock<Option<Arc<Bucket>>>,
+}
+
+impl Witness {
+    pub(crate) fn new(run: &Arc<Run>, rng: &mut Rng) -> Self {
+        Self { bucket: Bucket::new(run, rng), stray: Lock::default() }
+    }
+}
+
+impl Feature for Witness {
+    fn deploy(&self, layout: &mut Layout, rng: &mut Rng) {
+        layout.nodes = 2;
+        layout.config.insert("witness.url", "file:///witness".into());
+        layout.config.insert("witness.takeover_ms", [0, 100, 500][rng.index(3)].to_string());
+    }
+
+    fn configure(&self, world: &World, process: &Process, config: &mut Config, _: &Env) {
+        let stray = self.stray.lock().clone().filter(|_| process.node == SECOND);
+        let bucket = stray.unwrap_or_else(|| self.bucket.clone());
+        if let Some(process) = world.process_of(process.boot) {
+            config.witness.set_store(duractor_backup::witness::Witness::new(bucket.store(process)));
+        }
+    }
+
+    fn started(&self, world: &Arc<World>, process: &Arc<Process>, _: &Node) {
+        let (world, process) = (world.clone(), process.clone());
+        tokio::spawn(async move {
+            while !process.is_dead() {
+                if world.clusters().filter(leads_alone).count() > 1 {
+                    world.violated("W: both nodes continue alone");
+                }
+                wait(100).await;
+            }
+        });
+    }
+
+    fn work<'a>(&'a self, swarm: &'a Swarm, mut rng: Rng) -> Step<'a> {
+        Box::pin(async move {
+            // A takeover and the return from it take longer than most loads.
+            swarm.extend_faults(TAKEOVER_MS);
+            if swarm.run.injects(Fault::StoreError, 0.7, &mut rng) {
+                self.bucket.behave(1 + rng.below(300), 0.3);
+            }
+            while swarm.step().await {
+                if swarm.run.injects(Fault::StoreOutage, 0.005, &mut rng) {
+                    self.bucket.fail_for(Duration::from_millis(rng.below(2_000)));
+                }
+                if swarm.primary().clusters().any(|cluster| leads_alone(&cluster)) {
+                    swarm.run.recorder.count("steps_of_a_node_alone");
+                }
+            }
+            self.bucket.behave(2, 0.0);
+            Ok(())
+        })
+    }
+
+    fn drill<'a>(&'a self, swarm: &'a Swarm, rng: Rng) -> Step<'a> {
+        Box::pin(self.lose_peer(swarm, rng))
+    }
+
+    fn mistakes<'a>(&'a self, swarm: &'a Swarm, rng: Rng) -> Vec<Mistake<'a>> {
+        vec![
+            mistake("stale_node_started", true, self.start_stale(swarm, rng.clone())),
+            mistake("old_copy_in_sync", true, put_back_seated(swarm, rng.clone())),
+            mistake("old_copy_alone", true, put_back_alone(swarm, rng.clone())),
+            mistake("separate_witnesses", true, self.separate(swarm, rng)),
+        ]
+    }
+
+    fn check<'a>(&'a self, swarm: &'a Swarm, _: Rng) -> Step<'a> {
+        Box::pin(async move {
+            until_protected(&swarm.primary()).await?;
+            swarm.run.acted(Name::Witness, (0..swarm.diaries()).map(entities::id_of));
+            Ok(())
+        })
+    }
+}
+
+impl Witness {
+    /// Loses a node, its disk or the link, at times during an outage of the witness.
+    async fn lose_peer(&self, swarm: &Swarm, mut rng: Rng) -> Checked {
+        let (world, victim, _) = pick(swarm, &mut rng).await?;
+        let has_outage = rng.chance(0.4);
+        if has_outage {
+            self.bucket.fail_for(OUTAGE);
+            swarm.write(&DIARIES, &mut rng).await?;
+        }
+        let loss = rng.below(3);
+        match loss {
+            0 => world.partition(victim, None, OUTAGE.as_millis() as u64),
+            _ => world.stop(victim, Stop::Crashed),
+        }
+        if has_outage {
+            expect_no_writes(&world, "without the witness").await?;
+            self.bucket.behave(2, 0.0);
+        }
+        until_alone(&world).await?;
+        self.bucket.fail_for(OUTAGE);
+        swarm.write(&DIARIES.repeat(3), &mut rng).await?;
+        self.bucket.behave(2, 0.0);
+        if loss == 2 {
+            world.replace_disk(victim);
+        }
+        world.count("takeovers_confirmed");
+        reunite(swarm).await
+    }
+
+    /// Leaves only the node that has missed some writes, at times with an emptied witness.
+    async fn start_stale(&self, swarm: &Swarm, mut rng: Rng) -> Checked {
+        let (world, stale, other) = pick(swarm, &mut rng).await?;
+        world.stop(stale, Stop::Killed);
+        until_alone(&world).await?;
+        swarm.write(&DIARIES, &mut rng).await?;
+        world.stop(other, Stop::Crashed);
+        if rng.chance(0.3) {
+            self.bucket.objects().clear();
+        }
+        world.start(stale, false);
+        expect_no_writes(&world, "on a node that is not in sync").await?;
+        world.stop(stale, Stop::Killed);
+        world.start(other, false);
+        swarm.write(&DIARIES, &mut rng).await?;
+        reunite(swarm).await
+    }
+
+    /// Gives the second node another witness, and cuts the link.
+    async fn separate(&self, swarm: &Swarm, mut rng: Rng) -> Checked {
+        let (world, ..) = pick(swarm, &mut rng).await?;
+        // A copy has the seats that the nodes had so far.
+        *self.stray.lock() = Some(self.bucket.copy(&mut rng));
+        world.stop(SECOND, Stop::Killed);
+        if rng.chance(0.5) {
+            world.stop(FIRST, Stop::Killed);
+        }
+        world.resume().await?;
+        wait(TAKEOVER_MS).await;
+        if statuses(&world).any(|status| status.protected) {
+            return violated("S: a node reports that two separate witnesses protect it");
+        }
+        world.partition(FIRST, None, OUTAGE.as_millis() as u64);
+        wait(TAKEOVER_MS).await;
+        *self.stray.lock() = None;
+        world.stop(SECOND, Stop::Killed);
+        reunite(swarm).await
+    }
+}
+
+/// Starts a node by itself from a copy that was taken while it was in sync.
+async fn put_back_seated(swarm: &Swarm, mut rng: Rng) -> Checked {
+    let (world, copied, _) = pick(swarm, &mut rng).await?;
+    let copy = world.place(copied).sim().disk().fork(0);
+    swarm.write(&DIARIES, &mut rng).await?;
+    world.halt();
+    let current = world.place(copied).sim().disk().fork(0);
+    world.place(copied).put_back(&copy);
+    world.start(copied, false);
+    expect_no_writes(&world, "on an old copy").await?;
+    world.halt();
+    world.place(copied).put_back(&current);
+    reunite(swarm).await
+}
+
+/// Starts a node from a copy that was taken while it was alone, now that the other one is.
+async fn put_back_alone(swarm: &Swarm, mut rng: Rng) -> Checked {
+    let (world, copied, other) = pick(swarm, &mut rng).await?;
+    world.stop(other, Stop::Killed);
+    until_alone(&world).await?;
+    swarm.write(&[0], &mut rng).await?;
+    let copy = world.place(copied).sim().disk().fork(0);
+    reunite(swarm).await?;
+    world.stop(copied, Stop::Killed);
+    until_alone(&world).await?;
+    world.partition(copied, None, OUTAGE.as_millis() as u64);
+    world.place(copied).put_back(&copy);
+    world.start(copied, false);
+    wait(TAKEOVER_MS).await;
+    world.supervised(reunite(swarm)).await
+}
+
+/// Returns the primary once it is protected, with its nodes in random order.
+async fn pick(swarm: &Swarm, rng: &mut Rng) -> Checked<(Arc<World>, NodeId, NodeId)> {
+    let world = swarm.primary();
+    until_protected(&world).await?;
+    let one = world.any_node(rng);
+    let other = world.other_than(one, rng);
+    Ok((world, one, other))
+}
+
+/// Heals all faults, and checks that both nodes are in sync with every acknowledged write.
+async fn reunite(swarm: &Swarm) -> Checked {
+    let world = swarm.primary();
+    world.heal();
+    world.resume().await?;
+    until_protected(&world).await?;
+    swarm.check_present().await
+}
+
+fn leads_alone(cluster: &Cluster) -> bool {
+    let mut groups = (0..cluster.shard_map().count()).map(|it| cluster.groups().group(ShardId(it)));
+    groups.any(|group| group.role == Role::Leader && group.voters.len() == 1)
+}
+
+fn statuses(world: &World) -> impl Iterator<Item = WitnessStatus> {
+    world.clusters().filter_map(|cluster| cluster.status().witness)
+}
+
+fn problems(world: &World) -> String {
+    let all = world.clusters().map(|cluster| cluster.status());
+    format!("{:?}", all.map(|it| (it.me, it.witness, it.problems)).collect::<Vec<_>>())
+}
+
+async fn until_protected(world: &World) -> Checked {
+    let is_protected = |cluster: &Cluster| {
+        let status = cluster.status();
+        status.failures_survived == 1 && status.witness.is_some_and(|it| it.protected)
+    };
+    let attempt = async || match world.clusters().filter(is_protected).count() {
+        2 => Ok(()),
+        _ => Err(problems(world)),
+    };
+    world.eventually("the witness to protect both nodes", attempt).await
+}
+
+/// Waits until one node is ready by itself, and says that writes have one copy.
+async fn until_alone(world: &World) -> Checked {
+    let is_alone = |cluster: Cluster| {
+        let status = cluster.status();
+        status.groups.iter().all(|group| group.role == "leader" && group.voters.len() == 1)
+            && cluster.readiness().is_ok()
+            && status.failures_survived == 0
+            && status.witness.is_some_and(|it| it.single_copy && !it.protected)
+    };
+    let attempt =
+        async || world.clusters().any(is_alone).then_some(()).ok_or_else(|| problems(world));
+    world.eventually("a node to continue alone", attempt).await
+}
+
+async fn expect_no_writes(world: &World, when: &str) -> Checked {
+    wait(TAKEOVER_MS).await;
+    let write = |id| world.ask_on(id, async |node| entities::fill(node, 0).await);
+    let is_accepted = join_all(world.ids().into_iter().map(write)).await.iter().any(Result::is_ok);
+    if is_accepted || world.clusters().any(|cluster| leads_alone(&cluster)) {
+        return violated(format!("A: writes are accepted {when}"));
+    }
+    Ok(())
+}
