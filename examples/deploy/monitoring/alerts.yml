@@ -46,10 +46,12 @@ groups:
           runbook_url: docs/operating/runbooks.md#duractornodehasproblems
 
       - alert: DuractorNoFailureSurvived
-        # Only clusters of three or more nodes are expected to survive a failure.
+        # Only clusters with three or more nodes, or with a witness, are expected to survive a failure.
         expr: |
           min by (job) (duractor_failures_survived) == 0
-          and on (job) count by (job, instance) (duractor_peer_down) >= 2
+          and on (job) (
+            count by (job, instance) (duractor_peer_down) >= 2 or duractor_witness_reachable
+          )
         for: 10m
         labels: {severity: warning}
         annotations:

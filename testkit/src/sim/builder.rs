@@ -88,7 +88,8 @@ impl Sim {
     }
 
     /// Sets a configuration key on every node, as in the configuration file:
-    /// `("timing.election_min_ms", "300")`.
+    /// `("timing.election_min_ms", "300")`. With the `backup` feature, any `witness.url` names a
+    /// witness in memory.
     #[must_use]
     pub fn config(mut self, key: &'static str, value: impl Display) -> Self {
         self.setup.config.push((key, value.to_string()));

@@ -67,6 +67,8 @@ pub(super) struct Inner {
     pub(super) upgrades: Lock<Upgrades>,
     #[cfg(feature = "backup")]
     pub(super) archivers: Lock<Archivers>,
+    #[cfg(feature = "backup")]
+    witness: duractor_backup::store::MemoryStore,
     ending: AtomicBool,
     /// Notified when `ending` is set.
     ends: Notify,
@@ -129,6 +131,8 @@ impl Inner {
             upgrades: Lock::default(),
             #[cfg(feature = "backup")]
             archivers: Lock::default(),
+            #[cfg(feature = "backup")]
+            witness: Default::default(),
             ending: AtomicBool::new(false),
             ends: Notify::new(),
         })
@@ -243,6 +247,12 @@ impl Site for Inner {
         if let Some(node) = process.up().host.filter(|_| !process.is_dead()) {
             self.archivers.lock().start(process.boot, &node);
         }
+    }
+
+    #[cfg(feature = "backup")]
+    fn adjust(&self, _: &Process, config: &mut duractor::config::Config, _: &duractor::Env) {
+        let store = Arc::new(self.witness.clone());
+        config.witness.set_store(duractor_backup::witness::Witness::new(store));
     }
 
     fn config(&self, id: NodeId) -> Vec<(&'static str, String)> {

@@ -40,7 +40,7 @@ pub(crate) fn sim(nodes: u32) -> Sim {
 }
 
 /// Increments ten counters, which must all reach `expected`.
-async fn count(world: &World, expected: u64) {
+pub(crate) async fn count(world: &World, expected: u64) {
     for key in 0..10 {
         assert_eq!(world.ask::<Counter, _>(key.to_string(), Count).await.unwrap(), expected);
     }
@@ -56,7 +56,7 @@ async fn set_replication(world: &World, factor: u8) {
     world.until("the replicas have moved", TIMEOUT, is_moved).await;
 }
 
-async fn survives(world: &World, failures: u32) {
+pub(crate) async fn survives(world: &World, failures: u32) {
     let agree = async || {
         let mut clusters = (1..=world.nodes()).filter_map(|node| world.cluster(node));
         clusters.all(|cluster| cluster.status().failures_survived == failures)

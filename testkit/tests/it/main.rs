@@ -46,4 +46,5 @@ mod tools;
 mod watch;
 #[path = "../../src/bin/sim/what.rs"]
 mod what;
+mod witness;
 mod workflows;

@@ -31,7 +31,7 @@ fn healthy() -> Value {
     json!({
         "status": { "cluster": "shop", "cluster_id": "1", "node": 1, "at_ms": NOW,
             "health": "healthy", "revision": 1, "replication": 3, "failures_survived": 1,
-            "nodes": members, "problems": [],
+            "nodes": members, "problems": [], "witness": null,
             "shards": [{ "shard": 0, "leader": 1, "term": 1, "replicas": [] }] },
         "nodes": measured,
         "unreachable": [],
@@ -137,6 +137,20 @@ fn missing_failure_tolerance_names_its_cause() {
         (("/status/revision", json!(2)), "too few replicas"),
     ] {
         let changes = [change, ("/status/failures_survived", json!(0))];
+        assert_finds(&changes, (Check::FailureTolerance, Warning, None), text);
+    }
+}
+
+#[test]
+fn two_nodes_with_a_witness_are_not_told_to_add_a_third() {
+    let two = json!(healthy()["status"]["nodes"].as_array().unwrap()[..2]);
+    for (single_copy, text) in [(true, "only one copy"), (false, "reach the same witness")] {
+        let witness = json!({ "single_copy": single_copy, "reachable": true, "protected": false });
+        let changes = [
+            ("/status/nodes", two.clone()),
+            ("/status/witness", witness),
+            ("/status/failures_survived", json!(0)),
+        ];
         assert_finds(&changes, (Check::FailureTolerance, Warning, None), text);
     }
 }

@@ -65,3 +65,17 @@ fn parse(bytes: &[u8]) -> Result<Claim, String> {
         format => Err(format!("this release cannot read format {format}")),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn format_1_is_read_and_damage_is_detected() {
+        let stored = include_bytes!("claim-1.txt");
+        let read = parse(stored).unwrap();
+        assert_eq!((read.member, read.id, read.granted), (Member::new(2, 1), 9, Some(3)));
+        assert_eq!(serde_json::to_string(&read).unwrap(), verified(stored).unwrap());
+        assert!(parse(&stored[1..]).is_err());
+    }
+}

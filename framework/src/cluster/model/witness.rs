@@ -84,3 +84,18 @@ pub struct WitnessStatus {
     /// Whether both nodes are in sync, and either would continue if the other failed.
     pub protected: bool,
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn record_matches_golden_bytes() {
+        let golden =
+            r#"{"format":1,"in_sync":[{"member":{"node":2,"incarnation":1},"token":7}],"claim":9}"#;
+        let record = Record::claimed(Seat { member: Member::new(2, 1), token: 7 }, 9);
+        assert_eq!(String::from_utf8_lossy(&record.encode()), golden);
+        assert_eq!(Record::decode(golden.as_bytes()), Ok(record));
+        assert!(Record::decode(golden.replacen('1', "2", 1).as_bytes()).is_err());
+    }
+}

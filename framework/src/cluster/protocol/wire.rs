@@ -720,6 +720,14 @@ mod tests {
     }
 
     #[test]
+    fn request_for_a_seat_matches_golden_bytes() {
+        let golden = b"\x01{\"type\":\"in-sync\",\"token\":7,\"is_seated\":true}";
+        let message = Message::InSync { token: 7, is_seated: true };
+        assert_eq!(encode(&message), golden[..]);
+        assert_eq!(decode(golden), Ok(message));
+    }
+
+    #[test]
     fn conditional_join_matches_golden_bytes() {
         let (node, address) = (NodeId(2), "a:1".to_owned());
         let request = Request::Join { node, address, token: 7, about: None, only_if_new: true };

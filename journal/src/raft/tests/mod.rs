@@ -3,6 +3,7 @@
 
 mod cases;
 mod erasure;
+mod exclude;
 mod golden;
 mod reclaim;
 mod recovery;

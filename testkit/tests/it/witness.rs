@@ -1,0 +1,180 @@
+//! Operating two nodes with a witness. The `everything` scenario injects the faults.
+
+use bytes::Bytes;
+use duractor::{
+    Env,
+    cluster::{Cluster, ClusterComponents, connect::NoNetwork},
+    config::{Loader, witness::WitnessStore},
+};
+use duractor_backup::{
+    store::{MemoryStore, Store, StoreError, StoreFuture},
+    witness::Witness,
+};
+use duractor_testkit::SimEnv;
+use futures_util::stream::BoxStream;
+
+use crate::{
+    common::*,
+    growing::{TIMEOUT, count, sim, survives},
+};
+
+fn with_witness(nodes: u32) -> Sim {
+    sim(nodes).shards(2).config("witness.url", "file:///witness")
+}
+
+fn problems(world: &World, node: u32) -> String {
+    world.cluster(node).map(|cluster| cluster.status().problems.join("\n")).unwrap_or_default()
+}
+
+async fn until_reported(world: &World, node: u32, text: &str) {
+    world.until(text, TIMEOUT, async || problems(world, node).contains(text)).await;
+}
+
+async fn until_protected(world: &World) {
+    let is_protected = |node| {
+        let status = world.cluster(node).map(|cluster| cluster.status());
+        status.is_some_and(|it| it.problems.is_empty() && it.witness.unwrap().protected)
+    };
+    world.until("both are protected", TIMEOUT, async || is_protected(1) && is_protected(2)).await;
+    survives(world, 1).await;
+}
+
+#[test]
+fn planned_restarts_need_no_takeover_delay_and_return_while_rebalancing_is_paused() {
+    passes(with_witness(2).config("witness.takeover_ms", "1h"), 1, async |world: World| {
+        until_protected(&world).await;
+        world.cluster(1).unwrap().rebalance_pause("a test").await.unwrap();
+        let mut rounds = 1..;
+        for (stopped, other) in [(1, 2), (2, 1)] {
+            world.shut_down(stopped).await;
+            until_reported(&world, other, "writes to shard 0, shard 1 have only one copy").await;
+            // The events are deleted, so the next node to be alone needs the snapshots.
+            for round in rounds.by_ref().take(6) {
+                count(&world, round).await;
+            }
+            let groups = world.cluster(other).unwrap().status().groups;
+            assert!(groups.iter().all(|group| group.learners.len() == 1), "{groups:?}");
+            world.restart(stopped);
+            until_protected(&world).await;
+        }
+    });
+}
+
+#[test]
+fn node_that_starts_by_itself_says_why_it_waits() {
+    passes(with_witness(2), 1, async |world: World| {
+        until_protected(&world).await;
+        world.kill(1);
+        world.kill(2);
+        world.restart(1);
+        until_reported(&world, 1, "node 2.1 has not recorded it as in sync since it started").await;
+        world.restart(2);
+        until_protected(&world).await;
+        world.kill(1);
+        until_reported(&world, 2, "have only one copy").await;
+        world.kill(2);
+        world.restart(1);
+        until_reported(&world, 1, "not in sync, because node 2.1 has continued alone").await;
+        world.restart(2);
+        until_protected(&world).await;
+    });
+}
+
+#[test]
+fn witness_is_used_only_while_the_cluster_has_two_nodes() {
+    passes(with_witness(3), 1, async |world: World| {
+        until_reported(&world, 1, "more than two nodes").await;
+        survives(&world, 1).await;
+        world.cluster(3).unwrap().leave().await.unwrap();
+        world.kill(3);
+        until_protected(&world).await;
+        count(&world, 1).await;
+        world.replace_disk(3);
+        world.restart(3);
+        until_reported(&world, 1, "more than two nodes").await;
+        survives(&world, 1).await;
+        // Nodes 1 and 2 still have their seats, but the others continue without node 1.
+        world.partition(&[1], &[2, 3]);
+        world.advance(secs(5)).await;
+        let groups = world.cluster(1).unwrap().status().groups;
+        assert!(groups.iter().all(|group| group.voters.len() == 3), "{groups:?}");
+        world.heal();
+    });
+}
+
+#[tokio::test]
+async fn unusable_settings_are_rejected() {
+    let loader = || Loader::new().set("witness.url", "file:///witness");
+    for (key, value) in [
+        ("journal.url", "postgres://db/orders"),
+        ("cluster.replication", "1"),
+        ("cluster.bootstrap_expect", "3"),
+    ] {
+        let error = loader().set(key, value).load().unwrap_err().to_string();
+        assert!(error.contains("witness.url") && error.contains(key), "{error}");
+    }
+    let error = Witness::open("file:///a, file:///b", &Env::production()).err().unwrap();
+    assert!(error.to_string().contains("a single location"), "{error}");
+
+    let (config, env) = (loader().load().unwrap(), SimEnv::new(1).env());
+    let standalone = Node::builder("/data").env(env.clone()).storage(&config).start().await;
+    assert!(standalone.err().unwrap().to_string().contains("needs a cluster of two nodes"));
+    let parts = ClusterComponents::new(config, env, Arc::new(NoNetwork));
+    assert!(matches!(Cluster::bootstrap_with(parts).await, Err(ClusterError::NoWitnessStore)));
+}
+
+#[tokio::test]
+async fn each_version_is_created_once_and_is_checked_when_read() {
+    let store = MemoryStore::default();
+    let witness = Witness::new(Arc::new(store.clone()));
+    for version in 1..=3 {
+        assert!(witness.create(7, version, b"{}".to_vec()).await.unwrap());
+        assert!(!witness.create(7, version, b"late".to_vec()).await.unwrap());
+        assert_eq!(witness.newest(7).await.unwrap(), Some((version, b"{}".to_vec())));
+    }
+    let third = "witness-0000000000000007/000000000003";
+    let first = store.objects()["witness-0000000000000007/000000000001"].clone();
+    store.objects().insert(third.into(), first);
+    assert!(witness.newest(7).await.unwrap_err().to_string().contains("damaged"));
+
+    store.objects().clear();
+    assert!(witness.create(7, 1, b"new".to_vec()).await.unwrap());
+    assert_eq!(witness.newest(7).await.unwrap(), Some((1, b"new".to_vec())));
+    assert_eq!(witness.newest(8).await.unwrap(), None);
+}
+
+/// A server that treats a conditional write like any other.
+struct Unconditional(MemoryStore);
+
+impl Store for Unconditional {
+    fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<Bytes>> {
+        self.0.get(name)
+    }
+
+    fn size<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<u64>> {
+        self.0.size(name)
+    }
+
+    fn put<'a>(&'a self, name: &'a str, contents: Bytes) -> StoreFuture<'a, ()> {
+        self.0.put(name, contents)
+    }
+
+    fn create<'a>(&'a self, name: &'a str, contents: Bytes) -> StoreFuture<'a, bool> {
+        Box::pin(async { self.0.put(name, contents).await.map(|()| true) })
+    }
+
+    fn delete(&self, names: Vec<String>) -> StoreFuture<'_, ()> {
+        self.0.delete(names)
+    }
+
+    fn list(&self, dir: &str, after: &str) -> BoxStream<'static, Result<String, StoreError>> {
+        self.0.list(dir, after)
+    }
+}
+
+#[tokio::test]
+async fn store_without_conditional_writes_grants_nothing() {
+    let witness = Witness::new(Arc::new(Unconditional(MemoryStore::default())));
+    let error = witness.create(7, 1, Vec::new()).await.unwrap_err();
+    assert!(error.to_string().contains("conditional writes"), "{error}");
+}
