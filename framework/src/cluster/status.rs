@@ -184,14 +184,6 @@ pub(super) fn status(shared: &ClusterContext, connect: &dyn Connect) -> ClusterS
     let forgetful = forgetful(&groups);
     let survived_here = failures_survived_here(shared, &state, &groups);
     let single_copy = single_copy(shared, &groups);
-    let witness = (!shared.config.witness.url.is_empty()).then(|| {
-        let known = *lock(&shared.witness.status);
-        WitnessStatus {
-            single_copy: single_copy.is_some(),
-            protected: known.protected && survived_here > 0,
-            ..known
-        }
-    });
     // A failed replica has the role `Outside` until it is restarted.
     let is_local = |group: &GroupStatus| group.role != Role::Outside || group.problem.is_some();
     let groups = groups.into_iter().filter(is_local).map(|group| GroupRow {
@@ -230,7 +222,7 @@ pub(super) fn status(shared: &ClusterContext, connect: &dyn Connect) -> ClusterS
             sight.member
         ))
     }));
-    problems.extend(single_copy);
+    problems.extend(single_copy.clone());
     problems.extend(forgetful);
     problems.extend(far_behind(shared));
     let damage = shared.groups.scrub_status().into_iter().flat_map(|scrub| scrub.unrepaired);
@@ -239,6 +231,10 @@ pub(super) fn status(shared: &ClusterContext, connect: &dyn Connect) -> ClusterS
     problems.extend(connect.problems());
     // Only the cluster leader knows the other nodes' disks, and the shards that are not on this one.
     let survived = balance.as_ref().map_or(Some(0), |balance| balance.failures_survived);
+    let failures_survived = survived.map_or(survived_here, |all| all.min(survived_here));
+    let known = *lock(&shared.witness.status);
+    let protected = known.protected && failures_survived > 0;
+    let witness = WitnessStatus { single_copy: single_copy.is_some(), protected, ..known };
     ClusterStatus {
         me: shared.me.to_string(),
         cluster: identity.cluster,
@@ -251,8 +247,8 @@ pub(super) fn status(shared: &ClusterContext, connect: &dyn Connect) -> ClusterS
         clients: shared.clients.count(),
         problems,
         balance,
-        failures_survived: survived.map_or(survived_here, |all| all.min(survived_here)),
-        witness,
+        failures_survived,
+        witness: (!shared.config.witness.url.is_empty()).then_some(witness),
     }
 }
 

@@ -10,6 +10,7 @@ use crate::{
     raft::{
         exclude::needs_only,
         supervisor::{Job, SupervisorMessage},
+        types::stored_membership,
     },
     transport::Member,
 };
@@ -39,8 +40,12 @@ impl LogJournal {
             if replica.recovery.is_active() {
                 return Err(rejected("this replica is recovering from a discarded tail".into()));
             }
-            if !needs_only(replica.metrics().membership_config.membership(), self.me, peer) {
-                return Err(rejected(format!("its voters are not just this node and {peer}")));
+            let applied = stored_membership(&replica.log.state().membership).unwrap_or_default();
+            let newest = replica.metrics().membership_config.membership().clone();
+            if ![applied.membership(), &newest].iter().all(|it| needs_only(it, self.me, peer)) {
+                return Err(rejected(format!(
+                    "its voters are not settled on this node and {peer}"
+                )));
             }
             drop(replica);
             let (done, excluded) = oneshot::channel();

@@ -12,7 +12,7 @@ use std::{
 use tokio::task::JoinSet;
 
 use super::{
-    Cluster, attempt, eventually, request,
+    Cluster, PATIENCE, attempt, eventually, request,
     s3::{PASSWORD, USER, start_minio},
     until,
 };
@@ -20,8 +20,7 @@ use crate::prelude::*;
 
 /// The number of writes that show that a node serves.
 const ENOUGH: usize = 20;
-/// The number of writes that a node must fail, which takes several times as long as a takeover.
-const FAILURES: usize = 24;
+/// The number of writers on each node.
 const WRITERS: usize = 4;
 
 /// Forwards the connections to one node. While the link is cut, it passes nothing on.
@@ -69,19 +68,23 @@ async fn write(address: SocketAddr, (at, writer): (usize, usize), load: Arc<Mute
         let (key, step) = (format!("c{at}-{writer}-{n}"), load.lock().unwrap().step);
         let line = json!({ "sku": "tea", "quantity": 1, "unit_cents": 100 });
         let order = json!({ "customer": key, "lines": [line] });
-        let limit = Duration::from_secs(1);
-        let pace = sleep(limit);
-        let reply = attempt(&Method::POST, &url, &key, &order, limit).await;
-        let id = reply.filter(|it| it.0.is_success()).map(|it| it.1["id"].as_str().unwrap().into());
+        // A failure then takes several times as long as a takeover, even if it is immediate.
+        let pace = sleep(Duration::from_secs(3));
+        let reply = attempt(&Method::POST, &url, &key, &order, PATIENCE).await;
+        let id: Option<String> =
+            reply.filter(|it| it.0.is_success()).map(|it| it.1["id"].as_str().unwrap().into());
+        if id.is_none() {
+            pace.await;
+        }
         {
             let mut load = load.lock().unwrap();
             // A write that began before a fault says nothing about the time after it.
             let weight = usize::from(load.step == step);
             let Counts { acknowledged, failed } = &mut load.counts;
             (if id.is_some() { acknowledged } else { failed })[at] += weight;
-            load.orders.extend(id.clone().map(|id| (id, key)));
+            load.orders.extend(id.map(|id| (id, key)));
         }
-        if id.is_some() { sleep(Duration::from_millis(50)).await } else { pace.await }
+        sleep(Duration::from_millis(100)).await;
     }
 }
 
@@ -179,20 +182,21 @@ impl Pair {
     async fn expect_one_alone(&self) -> usize {
         let first = self.step("a node takes over", |it| it.acknowledged != [0, 0]).await;
         let at = usize::from(first.acknowledged[1] > 0);
-        let is_clear =
-            |it: Counts| it.acknowledged[at] >= ENOUGH && it.failed[1 - at] >= WRITERS * 2;
+        let is_clear = |it: Counts| it.acknowledged[at] >= ENOUGH && it.failed[1 - at] >= WRITERS;
         let counts = self.step("it serves alone", is_clear).await;
         assert_eq!(first.acknowledged[1 - at] + counts.acknowledged[1 - at], 0, "both serve");
         let status = self.status(at).await;
         assert_eq!(status["witness"]["single_copy"], true, "{status}");
         assert!(status["problems"].to_string().contains("have only one copy"), "{status}");
         let metrics = self.get(at, "/metrics").await.unwrap();
-        assert!(metrics.as_str().unwrap().contains("\nduractor_witness_single_copy 1"));
+        let is_set =
+            |it: &str| it.starts_with("duractor_witness_single_copy") && it.ends_with(" 1");
+        assert!(metrics.as_str().unwrap().lines().any(is_set), "{metrics}");
         at
     }
 
     async fn expect_no_writes(&self) {
-        let counts = self.step("writes fail", |it| it.failed.iter().all(|n| *n >= FAILURES)).await;
+        let counts = self.step("writes fail", |it| it.failed.iter().all(|n| *n >= WRITERS)).await;
         assert_eq!(counts.acknowledged, [0, 0]);
     }
 

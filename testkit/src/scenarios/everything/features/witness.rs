@@ -128,6 +128,9 @@ impl Witness {
     /// Leaves only the node that has missed some writes, at times with an emptied witness.
     async fn start_stale(&self, swarm: &Swarm, mut rng: Rng) -> Checked {
         let (world, stale, other) = pick(swarm, &mut rng).await?;
+        // The node's disk then shows that it has applied both voters.
+        swarm.write(&DIARIES, &mut rng).await?;
+        wait(500).await;
         world.stop(stale, Stop::Killed);
         until_alone(&world).await?;
         swarm.write(&DIARIES, &mut rng).await?;
