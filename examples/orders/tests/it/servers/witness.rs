@@ -33,7 +33,7 @@ async fn forward(listener: TcpListener, to: SocketAddr, is_cut: Arc<AtomicBool>)
             from.set_nodelay(true).and(to.set_nodelay(true))?;
             let wait = async |cut| {
                 while is_cut.load(SeqCst) != cut {
-                    sleep(Duration::from_millis(5)).await;
+                    sleep(Duration::from_millis(20)).await;
                 }
             };
             tokio::select! {
@@ -68,7 +68,7 @@ async fn write(address: SocketAddr, (at, writer): (usize, usize), load: Arc<Mute
         let (key, step) = (format!("c{at}-{writer}-{n}"), load.lock().unwrap().step);
         let line = json!({ "sku": "tea", "quantity": 1, "unit_cents": 100 });
         let order = json!({ "customer": key, "lines": [line] });
-        // A failure then takes several times as long as a takeover, even if it is immediate.
+        // Immediate failures would say little, because a takeover needs some time.
         let pace = sleep(Duration::from_secs(3));
         let reply = attempt(&Method::POST, &url, &key, &order, PATIENCE).await;
         let id: Option<String> =
@@ -113,6 +113,14 @@ impl Pair {
             command.env("DURACTOR_DISCOVERY_SEEDS", seeds.join(","));
             // The command can then be repeated, although it has `--bootstrap`.
             command.env("DURACTOR_CLUSTER_BOOTSTRAP_EXPECT", "2");
+            // With the defaults, leases keep expiring on a busy machine.
+            command.envs([
+                ("DURACTOR_TIMING_HEARTBEAT_MS", "300"),
+                ("DURACTOR_TIMING_ELECTION_MIN_MS", "900"),
+                ("DURACTOR_TIMING_ELECTION_MAX_MS", "1500"),
+                ("DURACTOR_TIMING_PEER_TIMEOUT_MS", "3000"),
+                ("DURACTOR_CLUSTER_SHARDS", "3"),
+            ]);
             cluster.processes.push(command.spawn().unwrap());
         }
         let load = Arc::<Mutex<Load>>::default();
@@ -198,6 +206,9 @@ impl Pair {
     async fn expect_no_writes(&self) {
         let counts = self.step("writes fail", |it| it.failed.iter().all(|n| *n >= WRITERS)).await;
         assert_eq!(counts.acknowledged, [0, 0]);
+        for at in 0..2 {
+            assert_ne!(self.status(at).await["witness"]["single_copy"], true);
+        }
     }
 
     /// Checks that one node has every acknowledged order.
