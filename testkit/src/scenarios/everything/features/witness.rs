@@ -6,6 +6,7 @@
 use duractor::cluster::{Cluster, status::WitnessStatus};
 
 use super::super::prelude::*;
+use crate::scenarios::deployment::NodeFault;
 
 const SECOND: NodeId = NodeId(2);
 /// Several times as long as a takeover needs.
@@ -56,8 +57,6 @@ impl Feature for Witness {
 
     fn work<'a>(&'a self, swarm: &'a Swarm, mut rng: Rng) -> Step<'a> {
         Box::pin(async move {
-            // A takeover and the return from it take longer than most loads.
-            swarm.extend_faults(TAKEOVER_MS);
             if swarm.run.injects(Fault::StoreError, 0.7, &mut rng) {
                 self.bucket.behave(1 + rng.below(300), 0.3);
             }
@@ -70,6 +69,31 @@ impl Feature for Witness {
                 }
             }
             self.bucket.behave(2, 0.0);
+            Ok(())
+        })
+    }
+
+    /// Injects outages that are long enough for a takeover, and a second fault during the takeover
+    /// or the return.
+    fn operate<'a>(&'a self, swarm: &'a Swarm, mut rng: Rng) -> Step<'a> {
+        Box::pin(async move {
+            // A takeover and the return from it take longer than most loads.
+            swarm.extend_faults(TAKEOVER_MS);
+            while swarm.has_faults() {
+                let world = swarm.any_world(&mut rng);
+                let away_ms = 800 + rng.below(1_200);
+                for (away_ms, pause_ms) in
+                    [(away_ms, away_ms + 800), (downtime_ms(&mut rng), 3_000)]
+                {
+                    let node = world.any_node(&mut rng);
+                    if rng.chance(0.5) {
+                        world.inject(NodeFault::Crash, node, away_ms, &mut rng);
+                    } else {
+                        world.partition(node, None, away_ms);
+                    }
+                    wait(rng.below(pause_ms)).await;
+                }
+            }
             Ok(())
         })
     }
