@@ -12,6 +12,7 @@ use crate::{
     restore::Target,
     site::{Site, SiteError, SiteLink},
     tier::TierLocation,
+    witness::Witness,
 };
 
 /// The backups and the tiered history that a configuration asks for. The admin API uses this, so an
@@ -43,6 +44,7 @@ pub struct BackupSetup {
     location: Option<Location>,
     /// The location of `site.backup_url`.
     source: Option<Location>,
+    witness: Option<Witness>,
 }
 
 impl BackupSetup {
@@ -56,14 +58,17 @@ impl BackupSetup {
             (!url.is_empty()).then(|| Location::open(url, None, Env::production())).transpose()
         };
         open(&config.tier.url)?;
+        let url = &config.witness.url;
+        let witness = (!url.is_empty()).then(|| Witness::open(url, &Env::production()));
         Ok(Self {
+            witness: witness.transpose()?,
             config: config.clone(),
             location: open(&config.backup.url)?,
             source: open(&config.site.backup_url)?,
         })
     }
 
-    /// Applies `backup.restore_if_empty` and `site.*` to a node that has not started yet.
+    /// Applies `backup.restore_if_empty`, `site.*` and `witness.url` to a node that has not started yet.
     ///
     /// # Errors
     ///
@@ -71,6 +76,7 @@ impl BackupSetup {
     pub fn prepare(&self, builder: NodeBuilder) -> Result<NodeBuilder, BackupError> {
         let site = &self.config.site;
         let builder = if site.name.is_empty() { builder } else { builder.site(site.clone()) };
+        let builder = self.witness.iter().cloned().fold(builder, NodeBuilder::witness);
         Ok(match self.restorer()? {
             Some(restorer) => builder.restore_if_empty(restorer),
             None => builder,

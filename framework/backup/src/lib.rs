@@ -8,6 +8,7 @@
 //! [`TierLocation`] stores a node's tiered history in the same kinds of location.
 //!
 //! The [`site`] module replicates a cluster to standby sites, and migrates it to another cluster.
+//! The [`witness`] module lets one of two nodes continue without the other.
 //!
 //! # Examples
 //!
@@ -51,6 +52,7 @@ pub mod site;
 pub mod store;
 mod tier;
 mod verify;
+pub mod witness;
 
 /// The entry points of the fuzz targets.
 #[doc(hidden)]

@@ -20,6 +20,7 @@ use super::{
     sources::{DEFAULT, PROGRAM, Provenance},
     tenants::TenantsSection,
     tier::TierSection,
+    witness::WitnessSection,
 };
 
 /// All settings of a node. Built by a [`Loader`](super::Loader); [`Config::default`] returns the
@@ -98,6 +99,9 @@ pub struct Config {
     /// The value of `net.compress`. [`NetSection`] cannot gain fields.
     #[serde(default)]
     pub net_compress: bool,
+    /// Settings of the witness of a two-node cluster.
+    #[serde(default)]
+    pub witness: WitnessSection,
 }
 
 fn default_state_replicas() -> u16 {

@@ -100,6 +100,13 @@ pub(crate) enum Message {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         splits: Vec<Split>,
     },
+    /// Asks the other of two nodes for a seat in the witness. Requires protocol version 6.
+    InSync {
+        /// The number that identifies the sender's process.
+        token: u64,
+        /// Whether the sender reaches its witness, and has found its seat there.
+        is_seated: bool,
+    },
 }
 
 /// A node's report on itself and on the groups that it leads.
@@ -710,6 +717,14 @@ mod tests {
         let older = b"\x01{\"type\":\"ask\",\"id\":1,\"request\":{\"ask\":\"join\",\"node\":2,\
             \"address\":\"a:1\",\"token\":3}}";
         assert!(decode(older).is_ok(), "an older release may omit fields from a join request");
+    }
+
+    #[test]
+    fn request_for_a_seat_matches_golden_bytes() {
+        let golden = b"\x01{\"type\":\"in-sync\",\"token\":7,\"is_seated\":true}";
+        let message = Message::InSync { token: 7, is_seated: true };
+        assert_eq!(encode(&message), golden[..]);
+        assert_eq!(decode(golden), Ok(message));
     }
 
     #[test]

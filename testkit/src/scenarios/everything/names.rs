@@ -28,6 +28,7 @@ named_enum! {
         Tier = "tier",
         /// The machines themselves. Every seed has them, so they are in no pair.
         Nodes = "nodes",
+        Witness = "witness",
     }
     pub(crate) fn name;
     const ALL: &[Self];
@@ -41,7 +42,8 @@ impl Name {
 
     /// Returns whether Duractor refuses to run both features in one cluster.
     pub(crate) fn excludes(self, other: Self) -> bool {
-        const REFUSED: &[[Name; 2]] = &[[Name::Postgres, Name::Tier]];
+        const REFUSED: &[[Name; 2]] =
+            &[[Name::Postgres, Name::Tier], [Name::Postgres, Name::Witness]];
         REFUSED.contains(&[self, other]) || REFUSED.contains(&[other, self])
     }
 }

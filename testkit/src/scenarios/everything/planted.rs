@@ -49,6 +49,10 @@ bugs! {
         ClaimsIgnored = "claims-ignored", plants journal_defect::ClaimsIgnored;
         /// A shard that was split off in a database does not read its parent's events.
         InheritedEventsMissed = "inherited-missed", plants postgres::InheritedEventsMissed;
+        /// One of two nodes continues alone without being in sync.
+        StaleTakesOver = "stale-takes-over", plants node_defect::StaleTakesOver;
+        /// An old copy of a node that was alone does not check the witness.
+        OldClaimAccepted = "old-claim-accepted", plants node_defect::OldClaimAccepted;
     }
     const ALL: &[Self];
 }
@@ -77,6 +81,8 @@ impl Defect {
             Self::TierUnverified => (&[Name::Tier], "snapshots_removed"),
             Self::ClaimsIgnored => (&[Name::Tier], "copy_with_tier_url"),
             Self::InheritedEventsMissed => (&[Postgres, Name::Splits, Backups], "location_emptied"),
+            Self::StaleTakesOver => (&[Name::Witness], "stale_node_started"),
+            Self::OldClaimAccepted => (&[Name::Witness], "old_copy_alone"),
         };
         plan.is_redundant = self == Self::RepairUnwritten;
         // The features that change the machines or the history would hide some bugs.

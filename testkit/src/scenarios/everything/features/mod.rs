@@ -19,6 +19,7 @@ mod tenants;
 mod tier;
 mod transactions;
 mod watches;
+mod witness;
 mod workflows;
 
 use super::{names::Name, run::Run, swarm::Feature};
@@ -44,5 +45,6 @@ pub(crate) fn create(name: Name, run: &Arc<Run>, rng: &mut Rng) -> Arc<dyn Featu
         Name::Encryption => Arc::new(encryption::Encryption::new(run, rng)),
         Name::Tier => Arc::new(tier::Tier::new(run, rng)),
         Name::Nodes => Arc::new(nodes::Nodes),
+        Name::Witness => Arc::new(witness::Witness::new(run, rng)),
     }
 }

@@ -45,6 +45,10 @@ impl Operator {
             ("site.bytes_per_s", ["0", "16KiB"][rng.index(2)].to_owned()),
             ("site.compress", rng.chance(0.8).to_string()),
         ]);
+        // Tiering fills segments faster than that limit lets a standby follow.
+        if layout.features.contains(&Name::Tier) {
+            layout.config.remove("site.bytes_per_s");
+        }
     }
 
     /// Starts a standby on empty machines, in place of any earlier site with its name.
