@@ -1,6 +1,7 @@
 //! Entities, and nodes that back up to memory.
 
 use std::{
+    fs,
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
 };
@@ -204,6 +205,18 @@ impl Site {
 
 pub(crate) async fn wait_for_problem(backup: &Backup, text: &str) {
     eventually(async || backup.status().await.unwrap().problems.concat().contains(text)).await;
+}
+
+pub(crate) fn copy_dir(from: &Path, to: &Path) {
+    fs::create_dir_all(to).unwrap();
+    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
+        let to = to.join(entry.file_name());
+        match entry.file_type().unwrap().is_dir() {
+            true => copy_dir(&entry.path(), &to),
+            // The log may rename a spare segment meanwhile.
+            false => drop(fs::copy(entry.path(), to)),
+        }
+    }
 }
 
 /// Polls until a condition holds.

@@ -247,16 +247,6 @@ async fn copy_of_a_directory_leaves_the_originals_objects() {
     node.shutdown().await;
 }
 
-fn copy_dir(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
-        match entry.path().is_dir() {
-            true => copy_dir(&entry.path(), &to.join(entry.file_name())),
-            false => drop(fs::copy(entry.path(), to.join(entry.file_name())).unwrap()),
-        }
-    }
-}
-
 #[tokio::test]
 async fn redundant_locations_survive_a_loss_and_are_repaired() {
     let site = Site::new();

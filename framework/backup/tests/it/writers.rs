@@ -23,18 +23,6 @@ async fn start_later(site: &Site, name: &str) -> Node {
     site.builder(name).env(env).start().await.unwrap()
 }
 
-fn copy_dir(from: &Path, to: &Path) {
-    fs::create_dir(to).unwrap();
-    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
-        let to = to.join(entry.file_name());
-        match entry.file_type().unwrap().is_dir() {
-            true => copy_dir(&entry.path(), &to),
-            // The log may rename a spare segment meanwhile.
-            false => drop(fs::copy(entry.path(), to)),
-        }
-    }
-}
-
 /// Copies a running node, and lets the original write on. Returns the copy, which has restarted and
 /// written past the original's positions, and the original's last point.
 async fn rolled_back(site: &Site) -> (Node, Timestamp) {

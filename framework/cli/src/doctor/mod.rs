@@ -28,6 +28,8 @@ use crate::{
     text::{bytes, duration, micros, name, optional},
 };
 
+type Outcome = std::result::Result<Vec<Finding>, Skipped>;
+
 pub(crate) async fn run(client: &Client, out: &Output) -> Result {
     let status = client.get::<Status>(Route::api("cluster/status"));
     let measured = client.get::<PerNode<NodeDiagnostics>>(Route::api("cluster/diagnostics"));
@@ -50,7 +52,12 @@ pub(crate) async fn run(client: &Client, out: &Output) -> Result {
         Ok(site) => findings.extend(copies::sites(site, delay_ms)),
         Err(failure) => findings.push(unknown(Check::Sites, &failure)),
     }
-    findings.extend(examine_activity(client, &status, &measured.nodes).await);
+    for outcome in examine_activity(client, &status, &measured.nodes).await {
+        match outcome {
+            Ok(found) => findings.extend(found),
+            Err(check) => skipped.push(check),
+        }
+    }
     let report = json!({ "findings": findings, "skipped": skipped, "diagnostics": measured });
     out.result(&report, |_| {
         show_measurements(out, &measured.nodes);
@@ -65,7 +72,7 @@ async fn examine_activity(
     client: &Client,
     status: &Status,
     nodes: &[NodeDiagnostics],
-) -> Vec<Finding> {
+) -> Vec<Outcome> {
     let machines = |all: PerNode<Machine>| all.nodes.iter().flat_map(load::machine).collect();
     let erasures = |all| background::erasures(all, status.at_ms);
     let deliveries = async {
@@ -75,7 +82,7 @@ async fn examine_activity(
                 ask(client, Check::PendingWork, "deliveries/abandoned", background::deliveries)
                     .await
             }
-            false => Vec::new(),
+            false => Ok(Vec::new()),
         }
     };
     let asked = tokio::join!(
@@ -88,9 +95,9 @@ async fn examine_activity(
         ask(client, Check::PendingWork, "schedules", background::schedules),
         deliveries,
     );
-    let asked = <[_; 8]>::from(asked).into_iter().flatten();
+    let asked = <[_; 8]>::from(asked).into_iter();
     let own = nodes.iter().flat_map(|it| load::logged(it).chain(background::calls(it)));
-    asked.chain(own).chain(background::rebalancing(status)).collect()
+    asked.chain([Ok(own.chain(background::rebalancing(status)).collect())]).collect()
 }
 
 /// Reads a route, and judges the reply.
@@ -99,10 +106,13 @@ async fn ask<T: DeserializeOwned>(
     check: Check,
     route: &str,
     judge: impl FnOnce(T) -> Vec<Finding>,
-) -> Vec<Finding> {
+) -> Outcome {
     match client.get(Route::api(route)).await {
-        Ok(reply) => judge(reply.value),
-        Err(failure) => vec![unknown(check, &failure)],
+        Ok(reply) => Ok(judge(reply.value)),
+        Err(failure) if failure.code == "not-found" => {
+            Err(Skipped { check, message: "the node runs a release without this check".to_owned() })
+        }
+        Err(failure) => Ok(vec![unknown(check, &failure)]),
     }
 }
 

@@ -83,8 +83,10 @@ impl Readiness {
 
     async fn catch_up(&self, is_new: bool) {
         let shared = &*self.shared;
-        let mut progress = vec![Progress::default(); usize::from(shared.groups.shards())];
+        let mut progress = Vec::new();
         loop {
+            // A shard may split while the node catches up.
+            progress.resize(usize::from(shared.groups.shards()), Progress::default());
             let result = match check_member(shared) {
                 Ok(()) => check_replicas(shared, is_new, &mut progress).await,
                 Err(reason) => {

@@ -27,8 +27,9 @@ use std::{
 
 use duractor_journal::NodeId;
 
+#[cfg(any(feature = "tools", not(feature = "no-scenarios")))]
+pub(crate) use self::call::call_process;
 pub(crate) use self::{
-    call::call_process,
     place::{Machine, Process},
     site::Site,
     whole::is_fully_replicated,

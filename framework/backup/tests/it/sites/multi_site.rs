@@ -7,7 +7,7 @@ use duractor::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Network, caught_up, has_problem, one_primary::copy, settings, setup, stop};
+use super::{Network, caught_up, has_problem, settings, setup, stop};
 use crate::{prelude::*, support::Site as Disks};
 
 #[derive(Event)]
@@ -180,7 +180,7 @@ async fn events_of_a_site_that_was_rolled_back_are_not_merged() {
     let (b, site) = net.start(builder(&disks, "b"), "b", "a").await;
     caught_up(&site).await;
     b.shutdown().await;
-    copy(&disks.path("b"), &disks.path("copy"));
+    copy_dir(&disks.path("b"), &disks.path("copy"));
     let (b, _) = net.start(builder(&disks, "b"), "b", "a").await;
     tag(&b, "+undone").await.unwrap();
     eventually(async || tag(&a, "").await.unwrap() == ["undone"]).await;

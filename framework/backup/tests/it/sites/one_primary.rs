@@ -180,22 +180,12 @@ async fn of_two_unrelated_primaries_the_later_one_yields() {
     stop([a, b, c]).await;
 }
 
-pub(super) fn copy(from: &Path, to: &Path) {
-    fs::create_dir(to).unwrap();
-    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
-        match entry.path().is_dir() {
-            true => copy(&entry.path(), &to.join(entry.file_name())),
-            false => drop(fs::copy(entry.path(), to.join(entry.file_name())).unwrap()),
-        }
-    }
-}
-
 #[tokio::test]
 async fn a_standby_does_not_continue_from_an_old_copy_of_its_source() {
     let (net, disks) = setup();
     let (a, b, site) = pair(&net, &disks).await;
     a.shutdown().await;
-    copy(&disks.path("a"), &disks.path("copy"));
+    copy_dir(&disks.path("a"), &disks.path("copy"));
     let (a, _) = net.start(disks.builder("a"), "a", "").await;
     note::<KEPT>(&a, "k", "undone").await;
     caught_up(&site).await;
@@ -225,7 +215,7 @@ async fn a_standby_does_not_continue_from_the_backups_of_an_old_copy() {
     note::<KEPT>(&a, "k", "1").await;
     disks.back_up(&a).flush().await.unwrap();
     a.shutdown().await;
-    copy(&disks.path("a"), &disks.path("copy"));
+    copy_dir(&disks.path("a"), &disks.path("copy"));
     let a = disks.node("a").await;
     note::<KEPT>(&a, "k", "undone").await;
     disks.back_up(&a).flush().await.unwrap();

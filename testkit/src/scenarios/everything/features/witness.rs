@@ -105,7 +105,12 @@ impl Feature for Witness {
     fn mistakes<'a>(&'a self, swarm: &'a Swarm, rng: Rng) -> Vec<Mistake<'a>> {
         vec![
             mistake("stale_node_started", true, self.start_stale(swarm, rng.clone())),
-            mistake("old_copy_in_sync", true, put_back_seated(swarm, rng.clone())),
+            // The copy's claim on tiered objects would wait for an operator to delete it.
+            mistake(
+                "old_copy_in_sync",
+                !swarm.has(Name::Tier),
+                put_back_seated(swarm, rng.clone()),
+            ),
             mistake("old_copy_alone", true, put_back_alone(swarm, rng.clone())),
             mistake("separate_witnesses", true, self.separate(swarm, rng)),
         ]
