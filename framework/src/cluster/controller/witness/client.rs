@@ -15,13 +15,15 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// A version of the record, with its number. Version 0 is empty, and is not stored.
 pub(super) type Version = (u64, Record);
 
+type Reading = WitnessFuture<Option<(u64, Vec<u8>)>>;
+
 /// The client for one cluster's record.
 pub(super) struct Client {
     store: Arc<dyn WitnessStore>,
     cluster_id: u64,
     /// A read that has timed out. It is resumed, because each new one could block another thread
     /// on a share that hangs.
-    reading: Option<WitnessFuture<Option<(u64, Vec<u8>)>>>,
+    reading: Option<Reading>,
 }
 
 fn timed_out() -> String {

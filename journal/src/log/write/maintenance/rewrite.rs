@@ -51,7 +51,7 @@ impl Maintenance {
         if matches!(condemned, Ok(true)) {
             return condemned;
         }
-        let moved = self.move_file();
+        let moved = self.move_out().and_then(|moved| Ok(moved || self.move_back()?));
         if matches!(moved, Ok(true)) {
             return moved;
         }
@@ -255,6 +255,8 @@ impl Maintenance {
             if seals.get() && checks.get().is_multiple_of(SEAL_EVERY) {
                 // A failed seal is retried after the merge.
                 seals.set(self.seal_due().is_ok());
+                // A rewrite within the store is slow, and sealed files would outgrow their budget.
+                while inputs[0].objects.is_some() && matches!(self.move_out(), Ok(true)) {}
             }
             checks.set(checks.get() + 1);
             self.is_stopped()

@@ -5,7 +5,10 @@ use std::sync::Arc;
 use super::{Maintenance, rewrite::Place};
 use crate::{
     error::JournalError,
-    log::{segment::sealed::Sealed, write::compaction_policy::Policy},
+    log::{
+        segment::{file_set::FileSet, sealed::Sealed},
+        write::compaction_policy::Policy,
+    },
 };
 
 impl Maintenance {
@@ -39,38 +42,47 @@ impl Maintenance {
         })
     }
 
-    /// Moves one file to the store or back, if that is due.
-    pub(super) fn move_file(&self) -> Result<bool, JournalError> {
-        let shared = &self.shared;
-        if !shared.claims.is_ready() {
+    /// Returns how much disk space is left for sealed files, or `None` if they take too much.
+    fn headroom(&self, set: &FileSet) -> Option<u64> {
+        let used = set.sealed.iter().map(|file| file.stored_len).sum();
+        (self.sealed_budget() - self.local_merge_limit()).checked_sub(used)
+    }
+
+    fn is_old(&self, file: &Sealed) -> bool {
+        let after_ms = self.shared.config.tier.after_ms;
+        after_ms > 0 && file.is_older_than(self.shared.env.clock.now().0.saturating_sub(after_ms))
+    }
+
+    /// Moves one file to the store, if that is due.
+    pub(super) fn move_out(&self) -> Result<bool, JournalError> {
+        if self.shared.config.tier.url.is_empty() || !self.shared.claims.is_ready() {
             return Ok(false);
         }
-        let tier = &shared.config.tier;
+        let set = self.shared.files.now();
+        let is_full = self.headroom(&set).is_none();
+        let mut local = set.sealed.iter().filter(|it| it.objects.is_none() && self.can_rewrite(it));
+        let due = local.find(|file| is_full || self.is_old(file));
+        due.map_or(Ok(false), |it| self.replace_in(Place::Store, &set, std::slice::from_ref(it)))
+    }
+
+    /// Brings the newest tiered file back, if tiering is off or the file need not be in the store.
+    /// A received copy of a shard goes there whatever its size and age.
+    pub(super) fn move_back(&self) -> Result<bool, JournalError> {
+        let shared = &self.shared;
         let set = shared.files.now();
-        let files = || set.sealed.iter().filter(|file| self.can_rewrite(file));
-        let mut tiered = files().filter(|file| file.objects.is_some());
-        let (file, place) = if tier.url.is_empty() {
-            (tiered.next_back(), Place::Disk)
-        } else {
-            let used: u64 = set.sealed.iter().map(|file| file.stored_len).sum();
-            let limit = self.sealed_budget() - self.local_merge_limit();
-            let cutoff = shared.env.clock.now().0.saturating_sub(tier.after_ms);
-            let is_old = |file: &Sealed| tier.after_ms > 0 && file.is_older_than(cutoff);
-            let due = files().find(|it| it.objects.is_none() && (used > limit || is_old(it)));
-            // A received copy of a shard goes to the store whatever its size and age.
-            let fits = |file: &&Arc<Sealed>| used + file.size() <= limit / 2 && !is_old(file);
-            match due {
-                Some(file) => (Some(file), Place::Store),
-                None => (tiered.next_back().filter(fits), Place::Disk),
-            }
+        let newest = set.sealed.iter().rfind(|it| it.objects.is_some() && self.can_rewrite(it));
+        let fits = |file: &Sealed| {
+            self.headroom(&set) >= Some(file.size() + self.sealed_budget() / 2)
+                && !self.is_old(file)
         };
-        let Some(file) = file else { return Ok(false) };
-        if place == Place::Disk {
-            // Events that come back must leave room for new ones.
-            let bytes = file.size() + shared.config.segment_space();
-            let free_space = shared.env.disk.check_space(shared.dir(), bytes);
-            free_space.map_err(|error| JournalError::DiskFull { message: error.to_string() })?;
-        }
-        self.replace_in(place, &set, std::slice::from_ref(file))
+        let Some(file) = newest.filter(|file| shared.config.tier.url.is_empty() || fits(file))
+        else {
+            return Ok(false);
+        };
+        // Events that come back must leave room for new ones.
+        let bytes = file.size() + shared.config.segment_space();
+        let free_space = shared.env.disk.check_space(shared.dir(), bytes);
+        free_space.map_err(|error| JournalError::DiskFull { message: error.to_string() })?;
+        self.replace_in(Place::Disk, &set, std::slice::from_ref(file))
     }
 }
