@@ -112,6 +112,7 @@ capabilities! {
     scrub_status() -> Option<ScrubStatus>;
     start_scrub() -> bool;
     purger() -> Option<&dyn Purger>;
+    tier() -> Option<&dyn duractor_journal::tier::Tier>;
     stats() -> Option<JournalStats>;
     skip_to(entity: &EntityId = &entity(), to: Seq = Seq(5), epoch: Term = Term(4)) -> Pending<()>;
     on_all_voters(shard: ShardId = SHARD) -> Pending<()>;

@@ -275,7 +275,7 @@ mod tests {
     #[test]
     fn record_matches_golden_bytes() {
         let record = Record { url: "s3://b".into(), claims: vec![(0x1f, 300)] };
-        let golden = b"\x01\x06s3://b\x1f\xac\x02\x00\x00\x00\x00";
+        let golden = b"\x01\x06s3://b\x1f\xac\x02\x42\xc4\xed\xeb";
         assert_eq!(record.encode(), golden);
         assert!((0..golden.len()).all(|len| Record::decode(&golden[..len]).is_none()));
         assert!(record.has("a/claims/1f-300") && !record.has("a/claims/1f-301"));
