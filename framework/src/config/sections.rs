@@ -66,9 +66,6 @@ pub struct Config {
     /// Settings of continuous backup.
     #[serde(default)]
     pub backup: BackupSection,
-    /// Settings of tiered history.
-    #[serde(default)]
-    pub tier: TierSection,
     /// Settings of encryption at rest.
     #[serde(default)]
     pub encryption: EncryptionSection,
@@ -102,6 +99,9 @@ pub struct Config {
     /// Settings of the witness of a two-node cluster.
     #[serde(default)]
     pub witness: WitnessSection,
+    /// Settings of tiered history.
+    #[serde(default)]
+    pub tier: TierSection,
 }
 
 fn default_state_replicas() -> u16 {

@@ -75,14 +75,6 @@ pub enum RestoreError {
         /// The node that responded.
         peer: String,
     },
-    /// The database has a cluster, or a restore that this one cannot continue.
-    #[error("cannot restore into the schema {schema:?} in journal.url: {reason}")]
-    DatabaseNotEmpty {
-        /// The value of `journal.schema`.
-        schema: String,
-        /// What it holds, and the remedy.
-        reason: String,
-    },
     /// The plan cannot be carried out.
     #[error("cannot restore: {reason}")]
     InvalidPlan {
@@ -109,6 +101,14 @@ pub enum RestoreError {
     /// The snapshot store could not be opened.
     #[error(transparent)]
     Snapshots(#[from] SnapshotError),
+    /// The database has a cluster, or a restore that this one cannot continue.
+    #[error("cannot restore into the schema {schema:?} in journal.url: {reason}")]
+    DatabaseNotEmpty {
+        /// The value of `journal.schema`.
+        schema: String,
+        /// What it holds, and the remedy.
+        reason: String,
+    },
 }
 
 /// Delegates to `Display`, so that `unwrap` and a `main` that returns this error print a readable
