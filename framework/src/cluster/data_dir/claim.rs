@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     files::{if_found, read_file},
-    identity::{Identity, verified, write_atomically},
+    identity::{Identity, parse_format, write_atomically},
 };
 
 const FILE: &str = "WITNESS";
@@ -59,16 +59,12 @@ impl Claim {
 }
 
 fn parse(bytes: &[u8]) -> Result<Claim, String> {
-    let read: Claim = serde_json::from_str(verified(bytes)?).map_err(|it| it.to_string())?;
-    match read.format {
-        FORMAT => Ok(read),
-        format => Err(format!("this release cannot read format {format}")),
-    }
+    parse_format(bytes, FORMAT)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{super::identity::verified, *};
 
     #[test]
     fn format_1_is_read_and_damage_is_detected() {

@@ -17,7 +17,7 @@ use duractor_journal::{
     Member,
     disk::{Disk, create_dir_durably},
 };
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::files::{if_found, read_file};
 use crate::{
@@ -223,6 +223,21 @@ pub(super) fn verified(bytes: &[u8]) -> Result<&str, String> {
         return Err("the file's checksum does not match".into());
     }
     Ok(line)
+}
+
+/// Verifies and parses a file that has had only the format `known`.
+pub(super) fn parse_format<T: DeserializeOwned>(bytes: &[u8], known: u32) -> Result<T, String> {
+    #[derive(Deserialize)]
+    struct Versioned {
+        format: u32,
+    }
+    let line = verified(bytes)?;
+    match serde_json::from_str(line).map_err(|error| error.to_string())? {
+        Versioned { format } if format != known => {
+            Err(format!("this release cannot read format {format}"))
+        }
+        Versioned { .. } => serde_json::from_str(line).map_err(|error| error.to_string()),
+    }
 }
 
 fn sum_of(line: &str) -> String {

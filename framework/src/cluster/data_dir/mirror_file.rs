@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     files::{if_found, read_up_to},
-    identity::{verified, write_atomically},
+    identity::{parse_format, write_atomically},
 };
 use crate::cluster::model::mirror::MirroredEvent;
 
@@ -57,16 +57,12 @@ impl MirrorFile {
 }
 
 fn parse(bytes: &[u8]) -> Result<MirrorFile, String> {
-    let read: MirrorFile = serde_json::from_str(verified(bytes)?).map_err(|it| it.to_string())?;
-    match read.format {
-        FORMAT => Ok(read),
-        format => Err(format!("this release cannot read format {format}")),
-    }
+    parse_format(bytes, FORMAT)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{super::identity::verified, *};
 
     /// The file was written by the commit "Bound the replicas of shard 0".
     #[test]
