@@ -39,6 +39,10 @@ fn show_machines(out: &Output, machines: &[Machine]) {
         row![it.node, optional(it.free_bytes.map(bytes)), forecast, space(it)]
     });
     out.table(["NODE", "FREE", "FULL IN", "USED BY"], rows, "No nodes.");
+    show_oddities(out, machines);
+}
+
+pub(super) fn show_oddities(out: &Output, machines: &[Machine]) {
     for oddity in machines.iter().flat_map(oddities) {
         out.line(format!("unusual: {oddity}"));
     }

@@ -1,8 +1,8 @@
 //! `top`: the busiest, slowest and most failing entities, commands, kinds and tenants.
 
-use duractor_admin::api::Top;
+use duractor_admin::api::{Machine, PerNode, Top};
 
-use super::{Remote, note_unreachable};
+use super::{Remote, machines::show_oddities, note_unreachable};
 use crate::{
     client::Route,
     describe,
@@ -13,7 +13,15 @@ use crate::{
 
 impl Remote<'_> {
     pub(crate) async fn top(&self, limit: Option<usize>) -> Result {
-        self.show(Route::api("cluster/top").query("limit", limit), show_top).await
+        self.show(Route::api("cluster/top").query("limit", limit), show_top).await?;
+        // A slow machine can explain slow commands. `machines` reports a failure of this route.
+        if !self.out.json
+            && let Ok(reply) =
+                self.client.get::<PerNode<Machine>>(Route::api("cluster/machines")).await
+        {
+            show_oddities(self.out, &reply.value.nodes);
+        }
+        Ok(())
     }
 }
 

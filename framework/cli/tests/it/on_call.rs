@@ -15,6 +15,8 @@ use duractor_journal::{
 
 use crate::prelude::*;
 
+const SLOW_DISK: &str = "unusual: node 3's disk latency is";
+
 /// A disk or a file, with the delay that is added to each fsync.
 struct Slow<T>(Arc<Mutex<Duration>>, T);
 
@@ -120,7 +122,6 @@ async fn top_and_doctor_name_the_hot_entity_the_slow_command_and_the_slow_disk()
         "\nnotes/bad ",
         "\nRender of page ",
         "(quarantined)",
-        "unusual: node 3's disk latency is",
     ];
     let owns = |it: &&Served| {
         it.node.entity::<Notes>("bad").unwrap().owner() == it.node.cluster().map(|it| it.me().node)
@@ -141,7 +142,8 @@ async fn top_and_doctor_name_the_hot_entity_the_slow_command_and_the_slow_disk()
         load().await;
         let ran = join_all(["doctor", "top", "machines"].map(|it| first.run(it))).await;
         let printed: String = ran.iter().map(|it| it.stdout.as_str()).collect();
-        if expected.iter().all(|it| printed.contains(it)) {
+        let both_name_the_disk = ran[1..].iter().all(|it| it.stdout.contains(SLOW_DISK));
+        if both_name_the_disk && expected.iter().all(|it| printed.contains(it)) {
             assert_eq!(printed.matches("is hot").count(), 1, "{printed}");
             assert!(ran[1].stdout.lines().nth(3).unwrap().starts_with("page/hot"), "{printed}");
             break;

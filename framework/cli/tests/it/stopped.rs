@@ -117,6 +117,25 @@ async fn dump_after_a_crash_has_every_acknowledged_event() {
     served.kill().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn tiered_events_are_verified_and_dumped() {
+    let store = tempfile::tempdir().unwrap();
+    let url = format!("file://{}/tier", store.path().display());
+    let settings = [("tier.url", &*url), ("tier.after_ms", "1"), ("log.segment_bytes", "16384")];
+    let served = standalone(&settings).await;
+    let mut notes = 0;
+    while served.node.journal().tier().unwrap().status().bytes == 0 {
+        assert!(notes < 20_000, "no event has moved");
+        notes += served.note(&notes.to_string(), PAYLOAD).await;
+    }
+    served.node.shutdown().await;
+    served.run("verify data").await.exits(0);
+    assert_eq!(served.run("dump data").await.exits(0).json_lines().len(), notes);
+
+    fs::rename(store.path().join("tier"), store.path().join("elsewhere")).unwrap();
+    served.run("dump data").await.exits(1).says("check tier.url");
+}
+
 mod slow {
     use super::*;
 
