@@ -16,6 +16,7 @@ use super::{
         set_aside,
     },
     model::{error::ClusterError, restore_error::RestoreError},
+    protocol::wire::Intent,
     start::ClusterComponents,
 };
 use crate::{
@@ -99,7 +100,7 @@ impl ClusterComponents {
             let restorer = restorer.filter(|_| may_restore);
             if restorer.is_some() {
                 self.expect_first_node()?;
-                self.expect_no_cluster().await?;
+                self.expect_no_cluster(Intent::Bootstrap).await?;
             }
             if restore_if_empty(dir, &self.env, restorer).await?.is_some() {
                 return self.form_restored().await;
@@ -133,8 +134,23 @@ impl ClusterComponents {
     ) -> Result<(), ClusterError> {
         let mut failure = None;
         let mut is_waiting = false;
+        let contents = || backend.contents(self.config.backend_settings(), self.env.clone());
+        // A node with a wrong schema must not start a second copy of a running cluster. A cluster
+        // that has just begun in this schema is found too, and so the schema is read again.
+        if let StorageContents::Nothing = contents().await?
+            && let Err(error) = self.expect_no_cluster(Intent::Join).await
+            && let StorageContents::Nothing = contents().await?
+        {
+            let ClusterError::ClusterExists { cluster, address } = error else { return Err(error) };
+            let schema = &self.config.journal.schema;
+            let reason = format!(
+                "the schema {schema} is empty, but {address} of cluster {cluster:?} is running; \
+                 check journal.url and journal.schema, or stop that cluster"
+            );
+            return Err(RestoreError::Failed { reason }.into());
+        }
         loop {
-            match backend.contents(self.config.backend_settings(), self.env.clone()).await? {
+            match contents().await? {
                 StorageContents::Data => return Ok(()),
                 StorageContents::RunningRestore => {
                     let own_attempt: Option<String> = failure.take();

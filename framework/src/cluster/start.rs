@@ -109,7 +109,7 @@ impl ClusterComponents {
         if kept_shards.is_none() {
             self.expect_empty().await?;
         }
-        self.expect_no_cluster().await?;
+        self.expect_no_cluster(Intent::Bootstrap).await?;
         let cluster_id = self.env.entropy.next_u64();
         let mut identity = Identity::new(&self.config, cluster_id, 1, Stage::Forming);
         identity.shards = kept_shards.unwrap_or(identity.shards);
@@ -119,8 +119,8 @@ impl ClusterComponents {
     }
 
     /// Fails if a node that can be reached belongs to a cluster, or is about to form one.
-    pub(super) async fn expect_no_cluster(&self) -> Result<(), ClusterError> {
-        let (mut joiner, _) = self.joiner(Intent::Bootstrap, BTreeSet::new()).await?;
+    pub(super) async fn expect_no_cluster(&self, intent: Intent) -> Result<(), ClusterError> {
+        let (mut joiner, _) = self.joiner(intent, BTreeSet::new()).await?;
         let no_cluster = self.or_disconnect(joiner.expect_no_cluster(&*self.connect)).await;
         drop(joiner);
         self.connect.disconnect().await;

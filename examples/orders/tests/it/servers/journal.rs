@@ -45,6 +45,21 @@ async fn no_request_fails_in_a_rolling_restart() {
     assert!(output.status.success(), "{output:?}");
 }
 
+#[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
+async fn a_node_with_a_wrong_schema_does_not_restore_beside_its_cluster() {
+    let (database, backups) = (PostgresServer::start().await, tempfile::tempdir().unwrap());
+    let mut cluster = Cluster::start(2, &[("DURACTOR_JOURNAL_URL", &database.url())]).await;
+    cluster.processes[1].kill().await.unwrap();
+    let node = cluster.commands[1]
+        .env("DURACTOR_JOURNAL_SCHEMA", "mistyped")
+        .env("DURACTOR_BACKUP_URL", format!("file://{}", backups.path().display()))
+        .env("DURACTOR_BACKUP_RESTORE_IF_EMPTY", "true");
+    let ended = timeout(super::PATIENCE, node.output()).await.unwrap().unwrap();
+    let error = String::from_utf8_lossy(&ended.stderr);
+    assert!(error.contains("the schema mistyped is empty, but node 1"), "{error}");
+}
+
 /// Sends a request to node 1 until it succeeds.
 async fn post(cluster: &Cluster, path: &str, key: &str, body: &Value) -> Value {
     let url = format!("http://{}{path}", cluster.service[0]);
