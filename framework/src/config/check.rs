@@ -75,8 +75,12 @@ impl Config {
             if !self.journal.url.is_empty() {
                 let what = "events cannot move out of the database of journal.url";
                 reject("tier.url", self.tier.url.clone(), what.into());
-            } else if self.tier.url == self.backup.url {
-                reject("tier.url", self.tier.url.clone(), "must differ from backup.url".into());
+            } else if places(&self.tier.url).any(|it| places(&self.backup.url).any(|of| it == of)) {
+                reject(
+                    "tier.url",
+                    self.tier.url.clone(),
+                    "must not share a location with backup.url".into(),
+                );
             }
         }
         let witness_conflicts = [
@@ -118,4 +122,11 @@ impl Config {
         }
         if problems.is_empty() { Ok(()) } else { Err(ConfigError { problems }) }
     }
+}
+
+/// Returns the path and the options of each URL in a list of locations.
+fn places(list: &str) -> impl Iterator<Item = (&str, &str)> {
+    let urls = list.split(',').map(str::trim).filter(|it| it.contains("://"));
+    let parts = urls.map(|url| url.split_once('?').unwrap_or((url, "")));
+    parts.map(|(path, options)| (path.trim_end_matches('/'), options))
 }
