@@ -11,6 +11,7 @@ use crate::{
     location::Location,
     restore::Target,
     site::{Site, SiteError, SiteLink},
+    store::Integrity,
     tier::TierLocation,
     witness::Witness,
 };
@@ -119,7 +120,9 @@ impl BackupSetup {
         let journal = node.journal();
         let Some(tier) = journal.tier() else { return Ok(()) };
         // After tiering is turned off, only the log knows the URL.
-        let location = Location::open(&tier.status().url, node.keyring(), node.env().clone())?;
+        let url = tier.status().url;
+        let location =
+            Location::open_with(&url, Integrity::ReadBack, node.keyring(), node.env().clone())?;
         let mut store = TierLocation::new(location)?;
         store.repair_bytes_per_s = self.config.backup.bytes_per_s;
         store.attach(node);

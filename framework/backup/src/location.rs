@@ -21,7 +21,7 @@ use crate::{
         manifest::{Head, Manifest, ObjectRef},
         names,
     },
-    store::{self, Redundant, Store, StoreError, StoreFuture},
+    store::{self, Integrity, Redundant, Store, StoreError, StoreFuture},
 };
 
 /// The time limit for one request to the store, without the time to transfer a large object.
@@ -86,9 +86,18 @@ impl Location {
     ///
     /// Returns [`BackupError::InvalidUrl`]. The store is not contacted.
     pub fn open(url: &str, keyring: Option<Keyring>, env: Env) -> Result<Self, BackupError> {
-        Ok(match store::open_list(url, &env)? {
+        Self::open_with(url, Integrity::Server, keyring, env)
+    }
+
+    pub(crate) fn open_with(
+        url: &str,
+        integrity: Integrity,
+        keyring: Option<Keyring>,
+        env: Env,
+    ) -> Result<Self, BackupError> {
+        Ok(match store::open_list(url, integrity, &env)? {
             Some(store) => Self::spanning(url, store, keyring, env),
-            None => Self::new(url, store::open(url, &env)?, keyring, env),
+            None => Self::new(url, store::open(url, integrity, &env)?, keyring, env),
         })
     }
 

@@ -18,7 +18,7 @@ use futures_util::TryStreamExt;
 use crate::{
     error::BackupError,
     format::{envelope, names},
-    store::{self, Store, StoreError},
+    store::{self, Integrity, Store, StoreError},
 };
 
 /// A witness in a shared directory or an object store. [`BackupSetup`](crate::BackupSetup) and the
@@ -51,10 +51,10 @@ impl Witness {
     /// Returns [`BackupError::InvalidUrl`], also for a list of locations.
     pub fn open(url: &str, env: &Env) -> Result<Self, BackupError> {
         let invalid = |reason| BackupError::InvalidUrl { reason: format!("witness.url: {reason}") };
-        if !matches!(store::open_list(url, env), Ok(None)) {
+        if !matches!(store::open_list(url, Integrity::Server, env), Ok(None)) {
             return Err(invalid("a witness is a single location".to_owned()));
         }
-        store::open(url, env).map(Self::new).map_err(|error| match error {
+        store::open(url, Integrity::Server, env).map(Self::new).map_err(|error| match error {
             BackupError::InvalidUrl { reason } => invalid(reason),
             other => other,
         })

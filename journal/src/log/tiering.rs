@@ -109,7 +109,7 @@ impl LogTier {
             None => Ok(()),
             Some(claim) => Err(unavailable(format_args!(
                 "another copy of this node's directory keeps objects that this node no longer \
-                 needs; if that copy is gone for good, delete {claim} in {}",
+                 needs; if that copy no longer exists, delete {claim} in {}",
                 shared.claims.url
             ))),
         }

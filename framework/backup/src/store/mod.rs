@@ -15,7 +15,7 @@ pub use self::{memory::MemoryStore, redundant::Redundancy};
 pub(crate) use self::{
     objects::is_permanent,
     redundant::{Redundant, Stalled},
-    url::{open, open_list},
+    url::{Integrity, open, open_list},
 };
 
 /// The rate below which a transfer whose progress is unknown counts as stalled.
@@ -59,6 +59,12 @@ pub trait Store: Send + Sync + 'static {
     /// Returns whether the store looks empty when it is absent, like a share that is not mounted. A
     /// restore at startup then [needs a mark](crate::Location::init). Defaults to `false`.
     fn may_be_unmounted(&self) -> bool {
+        false
+    }
+
+    /// Returns whether the latest write showed that the store retains deleted objects, like a
+    /// bucket with versioning. Defaults to `false`.
+    fn retains_versions(&self) -> bool {
         false
     }
 }

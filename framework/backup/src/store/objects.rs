@@ -1,6 +1,9 @@
 //! A [`Store`] on top of the `object_store` crate.
 
-use std::time::Duration;
+use std::{
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, future::ready, stream, stream::BoxStream};
@@ -13,7 +16,11 @@ use super::{Store, StoreError, StoreFuture, transfer_time};
 /// How long a request may make no progress.
 const STALL: Duration = Duration::from_secs(30);
 
-pub(super) struct Objects(pub(super) PrefixStore<Box<dyn ObjectStore>>);
+pub(super) struct Objects {
+    pub(super) store: PrefixStore<Box<dyn ObjectStore>>,
+    /// Whether the latest write returned a version. `None` for a provider that always does.
+    pub(super) has_versions: Option<AtomicBool>,
+}
 
 /// Describes an error. Of a server's XML response, which can repeat the request's headers, only the
 /// code and the message are kept.
@@ -61,7 +68,7 @@ async fn step<T>(bytes: usize, step: impl Future<Output = Result<T, Error>>) -> 
 
 impl Objects {
     async fn download(&self, name: &str) -> Result<Bytes, Error> {
-        let result = step(0, self.0.get(&name.into())).await?;
+        let result = step(0, self.store.get(&name.into())).await?;
         let GetResultPayload::Stream(mut chunks) = result.payload else {
             return result.bytes().await;
         };
@@ -79,13 +86,18 @@ impl Store for Objects {
     }
 
     fn size<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<u64>> {
-        async move { found(step(0, self.0.head(&name.into())).await.map(|meta| meta.size)) }.boxed()
+        async move { found(step(0, self.store.head(&name.into())).await.map(|meta| meta.size)) }
+            .boxed()
     }
 
     fn put<'a>(&'a self, name: &'a str, contents: Bytes) -> StoreFuture<'a, ()> {
         Box::pin(async move {
             let path = name.into();
-            step(contents.len(), self.0.put(&path, contents.into())).await.map(drop).map_err(failed)
+            let put = step(contents.len(), self.store.put(&path, contents.into()));
+            // A bucket whose versioning is suspended returns the version `null`.
+            let has_version = put.await.map_err(failed)?.version.is_some_and(|it| it != "null");
+            self.has_versions.iter().for_each(|it| it.store(has_version, Relaxed));
+            Ok(())
         })
     }
 
@@ -93,7 +105,8 @@ impl Store for Objects {
         Box::pin(async move {
             let path = name.into();
             let bytes = contents.len();
-            match step(bytes, self.0.put_opts(&path, contents.into(), PutMode::Create.into())).await
+            match step(bytes, self.store.put_opts(&path, contents.into(), PutMode::Create.into()))
+                .await
             {
                 Ok(_) => Ok(true),
                 Err(Error::AlreadyExists { .. }) => Ok(false),
@@ -104,15 +117,19 @@ impl Store for Objects {
 
     fn delete(&self, names: Vec<String>) -> StoreFuture<'_, ()> {
         let paths = stream::iter(names).map(|name| Ok(Path::from(name))).boxed();
-        self.0.delete_stream(paths).map(found).try_for_each(|_| ready(Ok(()))).boxed()
+        self.store.delete_stream(paths).map(found).try_for_each(|_| ready(Ok(()))).boxed()
     }
 
     fn list(&self, dir: &str, after: &str) -> BoxStream<'static, Result<String, StoreError>> {
         let listed = match after {
-            "" => self.0.list(Some(&dir.into())),
-            _ => self.0.list_with_offset(Some(&dir.into()), &after.into()),
+            "" => self.store.list(Some(&dir.into())),
+            _ => self.store.list_with_offset(Some(&dir.into()), &after.into()),
         };
         listed.map(|meta| meta.map(|meta| meta.location.into()).map_err(failed)).boxed()
+    }
+
+    fn retains_versions(&self) -> bool {
+        self.has_versions.as_ref().is_some_and(|it| it.load(Relaxed))
     }
 }
 

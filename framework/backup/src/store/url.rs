@@ -9,6 +9,15 @@ use url::Url;
 use super::{Store, directory::Directory, objects::Objects, redundant::Redundant};
 use crate::error::BackupError;
 
+/// How a damaged upload is detected.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Integrity {
+    /// The server checks it.
+    Server,
+    /// The writer reads each object back, so neither side needs to compute a SHA-256 hash of it.
+    ReadBack,
+}
+
 fn invalid(reason: impl ToString) -> BackupError {
     BackupError::InvalidUrl { reason: reason.to_string() }
 }
@@ -20,7 +29,11 @@ fn is_list(text: &str) -> bool {
 }
 
 /// Opens a list such as `URL, URL, URL, parity=1`. Returns `None` if the text is a single URL.
-pub(crate) fn open_list(text: &str, env: &Env) -> Result<Option<Redundant>, BackupError> {
+pub(crate) fn open_list(
+    text: &str,
+    integrity: Integrity,
+    env: &Env,
+) -> Result<Option<Redundant>, BackupError> {
     if !is_list(text) {
         return Ok(None);
     }
@@ -37,7 +50,7 @@ pub(crate) fn open_list(text: &str, env: &Env) -> Result<Option<Redundant>, Back
         if is_list(part) || part.starts_with("parity=") {
             return Err(invalid("separate the URLs with commas, and put parity=N last"));
         }
-        let store = open(part, env).map_err(|error| match error {
+        let store = open(part, integrity, env).map_err(|error| match error {
             BackupError::InvalidUrl { reason } => invalid(format!("in URL {number}, {reason}")),
             other => other,
         })?;
@@ -56,7 +69,12 @@ pub(crate) fn open_list(text: &str, env: &Env) -> Result<Option<Redundant>, Back
 }
 
 /// Opens the store of a URL. Nothing is read or written yet.
-pub(crate) fn open(text: &str, env: &Env) -> Result<Arc<dyn Store>, BackupError> {
+#[cfg_attr(not(feature = "s3"), expect(unused_variables, reason = "only S3 has checksums"))]
+pub(crate) fn open(
+    text: &str,
+    integrity: Integrity,
+    env: &Env,
+) -> Result<Arc<dyn Store>, BackupError> {
     let forms = "expected a URL such as file:///var/backups/orders or s3://bucket/orders";
     let url = Url::parse(text).map_err(|error| invalid(format!("{error}; {forms}")))?;
     if !url.username().is_empty() || url.password().is_some() {
@@ -72,7 +90,7 @@ pub(crate) fn open(text: &str, env: &Env) -> Result<Arc<dyn Store>, BackupError>
         }
         "file" => Box::new(LocalFileSystem::new().with_fsync(true)),
         #[cfg(feature = "s3")]
-        "s3" => Box::new(s3(&url)?),
+        "s3" => Box::new(s3(&url, integrity)?),
         #[cfg(feature = "gcs")]
         "gs" => {
             let builder = object_store::gcp::GoogleCloudStorageBuilder::from_env();
@@ -99,7 +117,8 @@ pub(crate) fn open(text: &str, env: &Env) -> Result<Arc<dyn Store>, BackupError>
             }));
         }
     };
-    let objects = Objects(PrefixStore::new(store, prefix));
+    let has_versions = (url.scheme() != "gs").then(Default::default);
+    let objects = Objects { store: PrefixStore::new(store, prefix), has_versions };
     Ok(match url.to_file_path() {
         Ok(root) if url.scheme() == "file" => Arc::new(Directory::new(objects, root, env.clone())),
         _ => Arc::new(objects),
@@ -118,7 +137,7 @@ fn retries() -> object_store::RetryConfig {
 }
 
 #[cfg(feature = "s3")]
-fn s3(url: &Url) -> Result<impl ObjectStore + use<>, BackupError> {
+fn s3(url: &Url, integrity: Integrity) -> Result<impl ObjectStore + use<>, BackupError> {
     use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key, Checksum};
 
     let bucket = url.host_str().ok_or_else(|| invalid("the URL has no bucket"))?;
@@ -139,7 +158,9 @@ fn s3(url: &Url) -> Result<impl ObjectStore + use<>, BackupError> {
             }
         }
     }
-    if adds_checksum {
+    if integrity == Integrity::ReadBack {
+        builder = builder.with_unsigned_payload(true);
+    } else if adds_checksum {
         builder = builder.with_checksum_algorithm(Checksum::SHA256);
     }
     let endpoint =
@@ -173,7 +194,8 @@ mod tests {
             #[cfg(not(feature = "s3"))]
             ("s3://bucket", "`s3` feature"),
         ] {
-            let error = open(url, &Env::production()).err().expect(url).to_string();
+            let error =
+                open(url, Integrity::Server, &Env::production()).err().expect(url).to_string();
             assert!(error.contains(cause) && !error.contains("hunter2"), "{url}: {error}");
         }
     }
@@ -194,9 +216,9 @@ mod tests {
             ("file:///a,file:///b,", "in URL 3"),
             ("file:///a,s3://id:hunter2@bucket", "in URL 2"),
         ] {
-            let error = open_list(list, &env).err().expect(list).to_string();
+            let error = open_list(list, Integrity::Server, &env).err().expect(list).to_string();
             assert!(error.contains(cause) && !error.contains("hunter2"), "{list}: {error}");
         }
-        assert!(open_list("file:///my backups,old", &env).unwrap().is_none());
+        assert!(open_list("file:///my backups,old", Integrity::Server, &env).unwrap().is_none());
     }
 }

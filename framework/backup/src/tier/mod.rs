@@ -228,6 +228,8 @@ impl TierStore for TierLocation {
     }
 
     fn problem(&self) -> Option<String> {
-        self.problem.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        let versions = "the bucket keeps erased events as old versions; turn off its versioning";
+        let problem = self.problem.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        problem.or_else(|| self.location.store.retains_versions().then(|| versions.to_owned()))
     }
 }

@@ -132,6 +132,21 @@ async fn events_leave_the_disk_and_come_back() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn files_are_merged_on_their_way_to_the_store() {
+    let site = Site::new();
+    let mut config = config("file:///tier");
+    (config.tier.local_bytes, config.tier.cache_bytes) = (13 * SEGMENT_BYTES, 64 << 20);
+    let node = start(&site, "data", &config).await;
+    fill(&node, 40).await;
+    let TierStatus { bytes, uploaded_bytes, downloaded_bytes, .. } = status(&node);
+    assert_eq!((uploaded_bytes, downloaded_bytes), (bytes, 0));
+    let files = site.store.objects().keys().filter(|name| name.ends_with("/data-0-0")).count();
+    assert!(bytes > 3 * SEGMENT_BYTES * files as u64, "{bytes} bytes in {files} files");
+    check(&node, 40).await;
+    node.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn outage_fails_only_reads_of_tiered_events() {
     let site = Site::new();
     let node = start(&site, "data", &config("file:///tier")).await;

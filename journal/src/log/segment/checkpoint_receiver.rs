@@ -105,7 +105,8 @@ impl CheckpointReceiver {
             log_id: destination.log_id,
         };
         let lease = destination.is_tiered.then(|| destination.claims.lease(salt));
-        let upload = lease.clone().map(|lease| Upload::new(lease, destination.map.count()));
+        // The size of the copy is not known yet.
+        let upload = lease.clone().map(|it| Upload::new(it, destination.map.count(), u64::MAX));
         let disk = destination.env.disk.clone();
         let temporary = Temporary { disk, path, file: file.clone(), _lease: lease };
         let builder = Builder::packed(file, header, &destination.packing, upload);

@@ -40,8 +40,8 @@ pub(crate) struct Sealing<'a> {
     pub log_id: u64,
     pub packing: Packing,
     pub claims: &'a Arc<Claims>,
-    /// Whether the new file's events go to object storage.
-    pub is_tiered: bool,
+    /// The size of the inputs, if the new file's events go to object storage.
+    pub tiered_bytes: Option<u64>,
     /// All files of the log, because deletions in newer files also apply.
     pub set: &'a FileSet,
     /// Per shard, the last entry whose deletions apply: the applied index recorded on disk.
@@ -200,9 +200,10 @@ impl Sealing<'_> {
         fill: impl FnOnce(&mut Builder<&dyn DiskFile>) -> Result<(), Failure>,
     ) -> Result<Arc<Sealed>, JournalError> {
         let (salt, log_id) = (self.salt, self.log_id);
-        let lease = self.is_tiered.then(|| self.claims.lease(salt));
-        let upload = lease.clone().map(|lease| Upload::new(lease, self.set.map().count()));
-        let kind = FileKind::sealed(self.is_tiered);
+        let tiered = self.tiered_bytes.map(|bytes| (self.claims.lease(salt), bytes));
+        let shards = self.set.map().count();
+        let upload = tiered.clone().map(|(lease, bytes)| Upload::new(lease, shards, bytes));
+        let kind = FileKind::sealed(tiered.is_some());
         let header = FileHeader { kind, first, last, generation, salt, log_id };
         let name = sealed_name(first, last, generation);
         let path = self.dir.join(&name);

@@ -1,8 +1,8 @@
-//! The disaster drill against MinIO, with encryption and an outage of the store.
+//! Backups and tiered history in MinIO.
 
 use tokio::io::AsyncRead;
 
-use super::{PATIENCE, eventually};
+use super::{Cluster, PATIENCE, attempt, eventually, request};
 use crate::prelude::*;
 
 pub(super) const USER: &str = "test-user";
@@ -22,7 +22,7 @@ pub(super) async fn start_minio(dir: &Path, address: SocketAddr) -> Child {
         .expect("minio must be on PATH");
     let url = format!("http://{address}/minio/health/cluster");
     let is_ready = async || {
-        let (status, _) = super::request(Method::GET, &url, &Value::Null).await?;
+        let (status, _) = request(Method::GET, &url, &Value::Null).await?;
         status.is_success().then_some(())
     };
     eventually("MinIO is ready", is_ready).await;
@@ -106,6 +106,72 @@ async fn destroyed_cluster_is_restored_from_s3() {
     for marker in MARKERS {
         assert_eq!(files_with(&bucket, marker), 0, "{marker}");
     }
+}
+
+async fn set_versioning(bucket_url: &str, status: &str) {
+    let body =
+        format!("<VersioningConfiguration><Status>{status}</Status></VersioningConfiguration>");
+    let curl = Command::new("curl")
+        .args(["--silent", "--fail-with-body", "--noproxy", "*", "--request", "PUT"])
+        .args(["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", &format!("{USER}:{PASSWORD}")])
+        .args(["--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD", "--data", &body])
+        .arg(format!("{bucket_url}?versioning="))
+        .status();
+    assert!(curl.await.expect("curl must be on PATH").success());
+}
+
+#[tokio::test]
+#[ignore = "needs minio; .ci/servers installs it"]
+async fn redundant_tier_reports_versioning_and_survives_a_lost_bucket() {
+    let (dir, address) = (tempfile::tempdir().unwrap(), free_addresses(1).unwrap()[0]);
+    let buckets = ["one", "two", "three"];
+    let path = |bucket| dir.path().join("store").join(bucket);
+    buckets.iter().for_each(|it| fs::create_dir_all(path(it)).unwrap());
+    let mut minio = start_minio(dir.path(), address).await;
+    let urls = buckets.map(|it| format!("s3://{it}/orders?endpoint=http://{address}"));
+    let variables = [
+        ("DURACTOR_TIER_URL", &*format!("{}, parity=1", urls.join(", "))),
+        ("DURACTOR_TIER_AFTER_MS", "1"),
+        ("DURACTOR_LOG_SEGMENT_BYTES", "16384"),
+        ("AWS_ACCESS_KEY_ID", USER),
+        ("AWS_SECRET_ACCESS_KEY", PASSWORD),
+    ];
+    let mut cluster = Cluster::start(1, &variables).await;
+    let url = format!("http://{}/orders", cluster.service[0]);
+
+    let mut ids = Vec::new();
+    for versioning in ["Enabled", "Suspended"] {
+        set_versioning(&format!("http://{address}/two"), versioning).await;
+        let is_reported = async || {
+            let key = format!("customer-{}", ids.len());
+            let line = json!({ "sku": "tea", "quantity": 1, "unit_cents": 100 });
+            let order = json!({ "customer": key, "lines": [line] });
+            let (_, placed) = attempt(&Method::POST, &url, &key, &order, PATIENCE).await?;
+            ids.push(placed["id"].as_str()?.to_owned());
+            let (_, status) = cluster.ask_admin(Method::GET, "/api/v1/cluster/status").await?;
+            let is_named = status.to_string().contains("turn off its versioning");
+            (is_named == (versioning == "Enabled")).then_some(())
+        };
+        eventually(&format!("versioning is {versioning}"), is_reported).await;
+    }
+    cluster.processes[0].kill().await.unwrap();
+    minio.kill().await.unwrap();
+    assert!(path("one").join("orders").exists());
+    fs::remove_dir_all(path("one")).unwrap();
+
+    let _minio = start_minio(dir.path(), address).await;
+    cluster.restart(0);
+    for (n, id) in ids.iter().enumerate() {
+        let read = async || {
+            let reply = request(Method::GET, &format!("{url}/{id}"), &Value::Null).await;
+            reply.filter(|it| !it.0.is_server_error())
+        };
+        let (_, order) = eventually("an order can be read", read).await;
+        assert_eq!(order["customer"], format!("customer-{n}"));
+    }
+    let (_, metrics) = cluster.ask_admin(Method::GET, "/metrics").await.unwrap();
+    let is_read = |it: &str| it.starts_with("duractor_tier_downloaded") && !it.ends_with(" 0");
+    assert!(metrics.as_str().unwrap().lines().any(is_read), "{metrics}");
 }
 
 /// Sends SIGTERM to the drill if the test fails, so that the drill stops its servers.

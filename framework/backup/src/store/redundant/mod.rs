@@ -370,6 +370,10 @@ impl Store for Redundant {
         list::union(self.clone(), dir.to_owned(), after.to_owned())
     }
 
+    fn retains_versions(&self) -> bool {
+        self.locations.stores.iter().any(|store| store.retains_versions())
+    }
+
     fn may_be_unmounted(&self) -> bool {
         self.locations.stores.iter().any(|store| store.may_be_unmounted())
     }

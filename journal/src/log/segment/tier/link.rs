@@ -67,9 +67,16 @@ impl Link {
         format!("{}/files/{salt:016x}/data-{stream}-{number}", self.prefix)
     }
 
-    /// Returns the size of new objects.
-    pub(crate) fn object_bytes(&self) -> u64 {
-        (self.cache_bytes / 512).clamp(256, 512 << 10)
+    /// Returns the size of a small file, which a reader in commit order can keep in the cache whole.
+    pub(crate) fn small_file_bytes(&self) -> u64 {
+        self.cache_bytes / 4
+    }
+
+    /// Returns the size of a new file's objects. Large ones save requests, but a reader of a large
+    /// file needs many objects in the cache at once.
+    pub(crate) fn object_bytes(&self, file_bytes: u64) -> u64 {
+        let size = (self.cache_bytes / 512).clamp(256, 512 << 10);
+        if file_bytes <= self.small_file_bytes() { 2 * size } else { size }
     }
 
     pub(super) fn attached(&self) -> Result<&dyn TierStore, JournalError> {

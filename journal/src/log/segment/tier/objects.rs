@@ -65,7 +65,7 @@ pub(super) fn copy_out(
 /// The size of a file's objects, and the length of each stream.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Streams {
-    pub(super) object_bytes: u64,
+    pub object_bytes: u64,
     pub(super) lengths: BTreeMap<u64, u64>,
 }
 

@@ -48,12 +48,12 @@ pub(crate) struct Upload {
 }
 
 impl Upload {
-    /// Starts a file of a log with this many shards.
-    pub(crate) fn new(lease: Arc<Lease>, shards: u16) -> Self {
+    /// Starts a file of about `file_bytes`, in a log with this many shards.
+    pub(crate) fn new(lease: Arc<Lease>, shards: u16, file_bytes: u64) -> Self {
         let link = &lease.claims.link;
         Self {
             is_claimed: false,
-            object_bytes: link.object_bytes(),
+            object_bytes: link.object_bytes(file_bytes),
             copy_from: link.cache_bytes / 3 / u64::from(shards.max(1)),
             streams: BTreeMap::new(),
             in_flight: VecDeque::new(),

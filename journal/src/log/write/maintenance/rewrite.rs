@@ -100,7 +100,7 @@ impl Maintenance {
             log_id: shared.log_id,
             packing: shared.config.packing(),
             claims: &shared.claims,
-            is_tiered: false,
+            tiered_bytes: None,
             set,
             marked,
             stopped,
@@ -261,8 +261,8 @@ impl Maintenance {
             checks.set(checks.get() + 1);
             self.is_stopped()
         };
-        let is_tiered = place == Place::Store;
-        let merged = Sealing { is_tiered, ..self.sealing(set, &marked, &stopped) }.merge(inputs);
+        let tiered_bytes = (place == Place::Store).then(|| inputs.iter().map(|it| it.size()).sum());
+        let merged = Sealing { tiered_bytes, ..self.sealing(set, &marked, &stopped) }.merge(inputs);
         let paths: Vec<_> = inputs.iter().map(|sealed| &sealed.path).collect();
         let merged = match merged {
             Err(error) if self.damages.record(set, &paths, &error) => return Ok(true),
