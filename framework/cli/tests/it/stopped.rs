@@ -133,7 +133,7 @@ async fn tiered_events_are_verified_and_dumped() {
     assert_eq!(served.run("dump data").await.exits(0).json_lines().len(), notes);
 
     fs::rename(store.path().join("tier"), store.path().join("elsewhere")).unwrap();
-    served.run("dump data").await.exits(1).says("check tier.url");
+    served.run("dump data").await.exits(7).says("check tier.url");
 }
 
 mod slow {

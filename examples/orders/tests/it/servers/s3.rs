@@ -108,6 +108,11 @@ async fn destroyed_cluster_is_restored_from_s3() {
     }
 }
 
+async fn metric(cluster: &Cluster, name: &str) -> Option<u64> {
+    let (_, metrics) = cluster.ask_admin(Method::GET, "/metrics").await?;
+    metrics.as_str()?.lines().find(|it| it.starts_with(name))?.rsplit(' ').next()?.parse().ok()
+}
+
 async fn set_versioning(bucket_url: &str, status: &str) {
     let body =
         format!("<VersioningConfiguration><Status>{status}</Status></VersioningConfiguration>");
@@ -125,13 +130,15 @@ async fn set_versioning(bucket_url: &str, status: &str) {
 async fn redundant_tier_reports_versioning_and_survives_a_lost_bucket() {
     let (dir, address) = (tempfile::tempdir().unwrap(), free_addresses(1).unwrap()[0]);
     let buckets = ["one", "two", "three"];
-    let path = |bucket| dir.path().join("store").join(bucket);
+    let path = |bucket: &str| dir.path().join("store").join(bucket);
     buckets.iter().for_each(|it| fs::create_dir_all(path(it)).unwrap());
     let mut minio = start_minio(dir.path(), address).await;
     let urls = buckets.map(|it| format!("s3://{it}/orders?endpoint=http://{address}"));
     let variables = [
         ("DURACTOR_TIER_URL", &*format!("{}, parity=1", urls.join(", "))),
         ("DURACTOR_TIER_AFTER_MS", "1"),
+        ("DURACTOR_LOG_UNSEALED_SEGMENTS", "1"),
+        ("DURACTOR_CLUSTER_BOOTSTRAP_EXPECT", "1"),
         ("DURACTOR_LOG_SEGMENT_BYTES", "16384"),
         ("AWS_ACCESS_KEY_ID", USER),
         ("AWS_SECRET_ACCESS_KEY", PASSWORD),
@@ -150,7 +157,8 @@ async fn redundant_tier_reports_versioning_and_survives_a_lost_bucket() {
             ids.push(placed["id"].as_str()?.to_owned());
             let (_, status) = cluster.ask_admin(Method::GET, "/api/v1/cluster/status").await?;
             let is_named = status.to_string().contains("turn off its versioning");
-            (is_named == (versioning == "Enabled")).then_some(())
+            let has_moved = metric(&cluster, "duractor_tier_bytes{").await? > 20_000;
+            (has_moved && is_named == (versioning == "Enabled")).then_some(())
         };
         eventually(&format!("versioning is {versioning}"), is_reported).await;
     }
@@ -169,9 +177,7 @@ async fn redundant_tier_reports_versioning_and_survives_a_lost_bucket() {
         let (_, order) = eventually("an order can be read", read).await;
         assert_eq!(order["customer"], format!("customer-{n}"));
     }
-    let (_, metrics) = cluster.ask_admin(Method::GET, "/metrics").await.unwrap();
-    let is_read = |it: &str| it.starts_with("duractor_tier_downloaded") && !it.ends_with(" 0");
-    assert!(metrics.as_str().unwrap().lines().any(is_read), "{metrics}");
+    assert!(metric(&cluster, "duractor_tier_downloaded").await > Some(0));
 }
 
 /// Sends SIGTERM to the drill if the test fails, so that the drill stops its servers.
