@@ -33,8 +33,6 @@ pub(super) struct Chain<'a> {
     erasures: Arc<Erasures>,
     /// Snapshots in the archive may be newer than a cut that began before this.
     compacted_at: Option<Instant>,
-    /// A cut that began before this may lack an erasure that has hidden events from the archive.
-    hidden_at: Option<Instant>,
 }
 
 impl<'a> Chain<'a> {
@@ -87,7 +85,7 @@ impl<'a> Chain<'a> {
             (last.chain, last.points, last.restorable) = (last.number + 1, Vec::new(), false);
             last.chain_id = Some(location.env.entropy.next_u64());
         }
-        Ok(Self { session, last, erasures, compacted_at: None, hidden_at: None })
+        Ok(Self { session, last, erasures, compacted_at: None })
     }
 
     /// Archives cuts until another writer, or this cluster's data, contradicts the location.
@@ -148,8 +146,7 @@ impl<'a> Chain<'a> {
             session.work().cuts.clear();
             session.context.change(|state| state.cut_wanted = true);
         }
-        self.hidden_at = upload.hides_events.then(Instant::now).or(self.hidden_at);
-        next.hides_events = self.hidden_at.is_some_and(|at| at >= began);
+        next.hides_events = session.work().hidden_at.is_some_and(|at| at >= began);
         if next.hides_events {
             session.context.change(|state| state.cut_wanted = true);
         }

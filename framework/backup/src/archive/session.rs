@@ -70,6 +70,8 @@ pub(super) struct Work {
     /// What copies have reported, for the next manifest.
     pub(super) erased: BTreeSet<Erasure>,
     pub(super) keys_used: bool,
+    /// A cut that began before this may lack an erasure that has hidden events from the archive.
+    pub(super) hidden_at: Option<Instant>,
     /// The directory of the full backup that no manifest lists yet.
     pub(super) running: Option<String>,
     /// That backup, once it is copied. Only a cut that begins afterwards can complete it.
@@ -85,8 +87,6 @@ pub(super) struct Work {
 pub(super) struct Upload {
     pub(super) objects: Vec<ObjectRef>,
     pub(super) tasks: Vec<Task>,
-    /// Whether an erasure after the cut may have hidden some events.
-    pub(super) hides_events: bool,
 }
 
 impl Upload {
@@ -94,7 +94,7 @@ impl Upload {
     pub(super) fn between(since: &[Position], through: &Manifest) -> Self {
         let map = through.map_of(through.positions());
         let through = through.positions();
-        Self { tasks: Task::between(&map, since, through), ..Self::default() }
+        Self { objects: Vec::new(), tasks: Task::between(&map, since, through) }
     }
 }
 
@@ -215,6 +215,13 @@ impl Session {
             for step in join_all(steps).await {
                 let Ok(copied) = step.map_err(|error| outcome = Err(error)) else { continue };
                 let mut work = self.work();
+                // A full backup also reports erasures that were archived long ago. A new one
+                // destroys its key in the next manifest, whose cut may precede it.
+                let is_new =
+                    work.tip.as_ref().is_none_or(|it| !copied.erased.is_subset(&it.1.erased));
+                if copied.hides_events && (is_new || matches!(activity, Activity::Archive)) {
+                    work.hidden_at = Some(Instant::now());
+                }
                 work.erased.extend(copied.erased);
                 work.keys_used |= copied.keys_used;
                 if rate > 0 {
@@ -223,7 +230,6 @@ impl Session {
                         Some(began.max(work.throttled_until.unwrap_or(began)) + cost);
                 }
                 upload.objects.extend(copied.object);
-                upload.hides_events |= copied.hides_events;
                 for task in copied.tasks {
                     if let Some(known) = upload.tasks.get_mut(usize::from(task.shard.0)) {
                         *known = task;

@@ -78,6 +78,10 @@ pub(super) async fn fetch(
     let compacted = at.full.is_some() || manifest.compacted;
     for object in objects.iter().skip(at.objects).take(OBJECTS_PER_FRAME) {
         let mut data = location.read_data(object, keys.clone()).await?;
+        // An erasure has destroyed a key. The next state that existed is the one with that erasure.
+        if ((data.events.len() + data.deletions.len()) as u64) < object.events + object.deletions {
+            at.first = at.first.max(newest.number);
+        }
         data.events.retain(SiteRuntime::is_needed);
         parts.push(data.into_plain()?);
     }

@@ -70,7 +70,7 @@ pub(super) struct BackupCursor {
     pub(super) chain_id: Option<u64>,
     /// The directory of the full backup that is being read.
     pub(super) full: Option<String>,
-    /// The next manifest, and the first one that completes the full backup.
+    /// The next manifest, and the first one that completes what has been read.
     pub(super) manifest: u64,
     pub(super) first: u64,
     /// The number of objects that were read of the full backup or the manifest.

@@ -8,7 +8,9 @@ use duractor::{
     site::SiteRole,
 };
 
-use super::{caught_up, contains, has_problem, has_role, promote, settings, setup, stale, stop};
+use super::{
+    caught_up, contains, has_problem, has_role, promote, settings, setup, stale, stop, until,
+};
 use crate::{prelude::*, support::Site as Disks};
 
 const SECRET: &str = "Qz8secret7Xw";
@@ -86,6 +88,44 @@ async fn a_standby_applies_no_cut_without_the_erasure_that_hid_its_events() {
     assert_eq!(note::<KEPT>(&b, "k", "").await, ["old"]);
     assert_eq!(note::<KEPT>(&b, "other", "").await, [""; 0]);
     stop([a, b]).await;
+}
+
+/// An erasure destroys the entity's key, also for backups that a standby has yet to read.
+#[tokio::test]
+async fn a_standby_applies_no_backup_without_the_erasure_that_destroyed_a_key() {
+    let (net, disks) = setup();
+    let (a, _) = net.start_with(builder(&disks, "a"), one_of_two("a", ""), None).await;
+    let backup = disks.back_up(&a);
+    note::<PRIVATE>(&a, "k", "old").await;
+    backup.create().await.unwrap();
+    let mut far = Disks::new();
+    far.store = disks.store.clone();
+    let (b, site) =
+        net.start_with(builder(&far, "b"), one_of_two("b", "a"), Some(far.location())).await;
+    until(&site, |status| status.lag.is_some()).await;
+
+    far.link.lock().unwrap().is_down = true;
+    has_problem(&site, "503").await;
+    note::<PRIVATE>(&a, "k", "cause").await;
+    note::<KEPT>(&a, "other", "effect").await;
+    backup.create().await.unwrap();
+    let earlier = disks.store.objects().clone();
+    a.erase(&EntityId::new("private", "k").unwrap()).await.unwrap();
+    backup.create().await.unwrap();
+    stop([a]).await;
+    net.set_down(true);
+
+    // The standby gets as far as the erasure.
+    disks
+        .store
+        .objects()
+        .retain(|name, _| earlier.contains_key(name) || !name.starts_with("data/"));
+    far.link.lock().unwrap().is_down = false;
+    has_problem(&site, "is missing").await;
+    promote(&site).await;
+    assert_eq!(note::<PRIVATE>(&b, "k", "").await, ["old"]);
+    assert_eq!(note::<KEPT>(&b, "other", "").await, [""; 0]);
+    stop([b]).await;
 }
 
 #[tokio::test]
