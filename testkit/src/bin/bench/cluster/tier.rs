@@ -34,13 +34,14 @@ pub(crate) async fn run(run: &Run, args: &Tier) -> Result {
 
         let probes = run.probes(EVENT_BYTES, NODES).await?;
         let cpu = cpu_seconds(&cluster)?;
-        let ((events, errors), seconds, peak) = watched(&cluster, write(&cluster, args)).await?;
+        let ((events, mut errors), seconds, peak) =
+            watched(&cluster, write(&cluster, args)).await?;
         let rate = events as f64 / seconds;
         let mut row = cluster_row("tier", NODES, &args.groups)
             .with("tiered", is_tiered)
             .number("commands_per_s", rate)
             .number("kept", rate / *without.get_or_insert(rate))
-            .with("errors", errors)
+            .with("errors", errors.len())
             .number("cpu_us", (cpu_seconds(&cluster)? - cpu) * 1e6 / events as f64)
             .number("peak_log_mb", peak);
         let project = async {
@@ -54,6 +55,7 @@ pub(crate) async fn run(run: &Run, args: &Tier) -> Result {
             row = row.number("project_s", project_s).number("replace_s", replace_s);
             row = row.number("replace_peak_log_mb", peak);
         }
+        let row = errors.pop().into_iter().fold(row, |row, error| row.with("error", error));
         run.print(row, rate, probes)?;
         cluster.shutdown().await?;
         fs::remove_dir_all(&dir)?;
@@ -80,18 +82,18 @@ async fn watched<T>(
     }
 }
 
-/// Returns the numbers of commands that succeeded and that failed.
-async fn write(cluster: &Cluster, args: &Tier) -> Result<(u64, usize)> {
+/// Returns the number of commands that succeeded, and the errors of the others.
+async fn write(cluster: &Cluster, args: &Tier) -> Result<(u64, Vec<String>)> {
     let arrivals = Arrivals::Callers(args.callers.div_ceil(NODES as usize));
     let load = Load { entities: args.entities, keys: Keys::Uniform, arrivals };
     on_all::<()>(cluster, Order::Drive(Some(load))).await?;
     let latency = Latency::new()?;
-    let mut errors = 0;
+    let mut errors = Vec::new();
     while latency.total().count * (EVENT_BYTES as u64) < args.events_mb * 1_000_000 {
         sleep(Duration::from_millis(250)).await;
         for seen in on_all::<Seen>(cluster, Order::Look).await? {
             latency.add(&seen.latencies);
-            errors += seen.errors.len();
+            errors.extend(seen.errors);
         }
     }
     on_all::<()>(cluster, Order::Drive(None)).await?;
