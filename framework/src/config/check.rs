@@ -124,9 +124,12 @@ impl Config {
     }
 }
 
-/// Returns the path and the options of each URL in a list of locations.
-fn places(list: &str) -> impl Iterator<Item = (&str, &str)> {
+/// Returns the path and the endpoint of each URL in a list of locations.
+fn places(list: &str) -> impl Iterator<Item = (&str, Option<&str>)> {
     let urls = list.split(',').map(str::trim).filter(|it| it.contains("://"));
     let parts = urls.map(|url| url.split_once('?').unwrap_or((url, "")));
-    parts.map(|(path, options)| (path.trim_end_matches('/'), options))
+    parts.map(|(path, options)| {
+        let endpoint = options.split('&').find_map(|it| it.strip_prefix("endpoint="));
+        (path.trim_end_matches('/'), endpoint.map(|it| it.trim_end_matches('/')))
+    })
 }
