@@ -133,24 +133,10 @@ impl ClusterComponents {
         restorer: &dyn Restorer,
     ) -> Result<(), ClusterError> {
         let mut failure = None;
+        let mut refusal = None;
         let mut is_waiting = false;
-        let contents = || backend.contents(self.config.backend_settings(), self.env.clone());
-        // A node with a wrong schema must not start a second copy of a running cluster. A cluster
-        // that has just begun in this schema is found too, and so the schema is read again.
-        if let StorageContents::Nothing = contents().await?
-            && let Err(error) = self.expect_no_cluster(Intent::Join).await
-            && let StorageContents::Nothing = contents().await?
-        {
-            let ClusterError::ClusterExists { cluster, address } = error else { return Err(error) };
-            let schema = &self.config.journal.schema;
-            let reason = format!(
-                "the schema {schema} is empty, but {address} of cluster {cluster:?} is running; \
-                 check journal.url and journal.schema, or stop that cluster"
-            );
-            return Err(RestoreError::Failed { reason }.into());
-        }
         loop {
-            match contents().await? {
+            match backend.contents(self.config.backend_settings(), self.env.clone()).await? {
                 StorageContents::Data => return Ok(()),
                 StorageContents::RunningRestore => {
                     let own_attempt: Option<String> = failure.take();
@@ -167,6 +153,21 @@ impl ClusterComponents {
             }
             if let Some(reason) = failure {
                 return Err(RestoreError::Failed { reason }.into());
+            }
+            if let Some(refusal) = refusal {
+                return Err(refusal);
+            }
+            // A node with a wrong schema must not start a second copy of a running cluster. A
+            // cluster that has just begun in this schema is found too, so the schema is read again.
+            refusal = match self.expect_no_cluster(Intent::Join).await {
+                Err(ClusterError::ClusterExists { cluster, address: peer }) => {
+                    let schema = self.config.journal.schema.clone();
+                    Some(RestoreError::ClusterIsElsewhere { schema, cluster, peer }.into())
+                }
+                other => other.err(),
+            };
+            if refusal.is_some() {
+                continue;
             }
             failure = match restorer.restore_database(self.config.clone(), self.env.clone()).await {
                 Ok(true) => Some("it left the database without complete data".to_owned()),

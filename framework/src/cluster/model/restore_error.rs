@@ -109,6 +109,19 @@ pub enum RestoreError {
         /// What it holds, and the remedy.
         reason: String,
     },
+    /// The database needs a restore, but a node of a cluster with the same name is running.
+    #[error(
+        "the schema {schema:?} has no cluster, but {peer} of cluster {cluster:?} is running; check \
+         journal.url and journal.schema, or stop that cluster"
+    )]
+    ClusterIsElsewhere {
+        /// The value of `journal.schema`.
+        schema: String,
+        /// The cluster's name.
+        cluster: String,
+        /// The node that responded.
+        peer: String,
+    },
 }
 
 /// Delegates to `Display`, so that `unwrap` and a `main` that returns this error print a readable

@@ -57,7 +57,7 @@ async fn a_node_with_a_wrong_schema_does_not_restore_beside_its_cluster() {
         .env("DURACTOR_BACKUP_RESTORE_IF_EMPTY", "true");
     let ended = timeout(super::PATIENCE, node.output()).await.unwrap().unwrap();
     let error = String::from_utf8_lossy(&ended.stderr);
-    assert!(error.contains("the schema mistyped is empty, but node 1"), "{error}");
+    assert!(error.contains("\"mistyped\" has no cluster, but node 1"), "{error}");
 }
 
 /// Sends a request to node 1 until it succeeds.
