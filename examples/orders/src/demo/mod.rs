@@ -196,7 +196,7 @@ fn report(outcome: &Outcome, options: &Options) {
     } else if found.is_clean() {
         println!("Every acknowledged write is present exactly once.");
     } else {
-        println!("FAILED: the stored data does not match what was acknowledged.");
+        println!("FAILED: the demo found the problems above.");
     }
 }
 
