@@ -225,19 +225,18 @@ impl Store for Client {
     }
 
     fn list(&self, dir: &str, after: &str) -> BoxStream<'static, Result<String, StoreError>> {
-        let after = if after.is_empty() { String::new() } else { self.stored(after) };
-        let location = self.location;
+        let (after, location) = (after.to_owned(), self.location);
         let own = move |name: String| match location {
             Some(it) => (location_of(&name) == it).then(|| name.replace(&format!("@{it}"), "")),
             None => Some(name),
         };
         let listed = self.send(("list", dir), move |store, dir| {
-            store.list(&dir, &after).try_collect::<Vec<_>>().boxed()
+            store.list(&dir, "").try_collect::<Vec<_>>().boxed()
         });
-        // The order of a listing is unspecified.
-        listed
-            .map_ok(move |names| stream::iter(names.into_iter().rev().filter_map(own)).map(Ok))
-            .try_flatten_stream()
-            .boxed()
+        // The order of a listing is unspecified. A location's suffix must not affect `after`.
+        let select = move |names: Vec<String>| {
+            stream::iter(names.into_iter().rev().filter_map(own).filter(move |it| *it > after))
+        };
+        listed.map_ok(|names| select(names).map(Ok)).try_flatten_stream().boxed()
     }
 }
