@@ -181,7 +181,9 @@ async fn slow_transfer_succeeds_and_a_stalled_one_fails() {
 async fn tiered_history_is_read_back() {
     let Some(address) = minio("tiered_history_is_read_back").await else { return };
     let site = Site::new();
-    let url = format!("s3://locked/tier?endpoint=http://{address}");
+    // A tier reports a bucket with versions as a problem.
+    curl(address, "plain", &["-X", "PUT"]).await.unwrap();
+    let url = format!("s3://plain/tier?endpoint=http://{address}");
     let node = tier::start_at(&site, &url).await;
     tier::fill(&node, 15).await;
     node.shutdown().await;
@@ -189,5 +191,5 @@ async fn tiered_history_is_read_back() {
     tier::check(&node, 15).await;
     eventually(async || node.journal().tier().is_none()).await;
     node.shutdown().await;
-    assert!(!curl(address, "locked?list-type=2", &[]).await.unwrap().contains("<Key>"));
+    assert!(!curl(address, "plain?list-type=2", &[]).await.unwrap().contains("<Key>"));
 }
