@@ -129,6 +129,8 @@ async fn killing_two_of_three_nodes_fires_the_alerts() {
     promtool(&["check", "metrics"], dir, fs::File::open(dir.join("metrics")).unwrap().into()).await;
     let rules = read("alerts.yml");
     let words = rules.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+    // Only a pair with a witness has this metric, and its drill checks it.
+    let words = words.filter(|word| *word != "duractor_witness_reachable");
     for metric in words.filter(|word| word.starts_with("duractor_")) {
         prometheus.expect(metric).await;
     }

@@ -200,6 +200,7 @@ impl Pair {
         let is_set =
             |it: &str| it.starts_with("duractor_witness_single_copy") && it.ends_with(" 1");
         assert!(metrics.as_str().unwrap().lines().any(is_set), "{metrics}");
+        assert!(metrics.as_str().unwrap().contains("\nduractor_witness_reachable"), "{metrics}");
         at
     }
 
