@@ -287,7 +287,12 @@ fn only_cluster_settings_make_a_cluster() {
 fn tier_cannot_share_a_location_with_backups() {
     let with =
         |tier: &str| Loader::new().set("backup.url", "s3://a/x, s3://b/x").set("tier.url", tier);
-    for tier in ["s3://a/x, s3://b/x", "s3://b/x/?region=eu-west-1", "s3://c/x,s3://a/x,parity=1"] {
+    for tier in [
+        "s3://a/x, s3://b/x",
+        "s3://b/x/",
+        "s3://b/x?region=eu-west-1",
+        "s3://c/x,s3://a/x,parity=1",
+    ] {
         assert!(error(with(tier)).contains("share a location"), "{tier}");
     }
     for tier in ["s3://a/y", "s3://a/x?endpoint=https://other.example"] {
