@@ -1,0 +1,186 @@
+//! Three nodes on this machine, each a child process that runs this executable.
+
+use std::{
+    collections::BTreeMap,
+    env, fs,
+    io::{self, Write},
+    net::TcpListener,
+    path::PathBuf,
+    process::{self, Child, Command, Stdio},
+    time::Duration,
+};
+
+use billing::{Charge, InvoiceNumbers, NextNumber};
+use duractor::{
+    Client, Env, Node,
+    activity::{ActivitySettings, Attempt},
+    config::Loader,
+};
+use tokio::{
+    io::{AsyncBufReadExt, BufReader},
+    net::unix::pipe,
+    runtime::Runtime,
+    sync::mpsc::{UnboundedReceiver, unbounded_channel},
+    time::sleep,
+};
+
+use crate::Result;
+
+/// Returns the settings that the nodes and the client share. `seeds` lists the nodes' addresses.
+fn settings(seeds: &str) -> Loader {
+    Loader::new()
+        .set("cluster.name", "billing")
+        .set("discovery.seeds", seeds)
+        // Plain TCP is allowed only on loopback. A real cluster uses mutual TLS.
+        .set("net.insecure", "true")
+}
+
+/// Returns the cluster's temporary directory, which is named after its ports.
+fn directory(seeds: &str) -> PathBuf {
+    env::temp_dir().join(format!("billing-{}", seeds.replace(|c: char| !c.is_ascii_digit(), "")))
+}
+
+/// Starts a node, and prints the leader and a new invoice number for each request.
+async fn serve(number: usize, seeds: String, mut requests: UnboundedReceiver<()>) -> Result<()> {
+    let config = settings(&seeds)
+        .set("node.number", number.to_string())
+        .set("node.data_dir", directory(&seeds).join(format!("node{number}")).to_string_lossy())
+        .set("net.listen", seeds.split(',').nth(number - 1).ok_or("no such node")?)
+        .set("cluster.bootstrap_expect", "3")
+        .load()?;
+
+    // A slow payment provider, which appends each call to a file.
+    let charge = move |Charge { invoice, cents }, attempt: Attempt| {
+        let path = directory(&seeds).join("charges");
+        async move {
+            let line = format!("{invoice} {cents} {}\n", attempt.idempotency_key());
+            fs::File::options().create(true).append(true).open(path)?.write_all(line.as_bytes())?;
+            sleep(Duration::from_millis(500)).await;
+            Ok(())
+        }
+    };
+    let node = billing::register(Node::clustered(config))
+        .activity(ActivitySettings::default(), charge)
+        .start()
+        .await?;
+
+    let numbers = node.singleton_actor::<InvoiceNumbers>();
+    while requests.recv().await.is_some() {
+        let reply = loop {
+            match (numbers.ask(NextNumber).await, node.leader().current()) {
+                (Ok(n), Some(leader)) => {
+                    break format!("{} {} {}", leader.member.node, n.token, n.reply);
+                }
+                (Err(error), _) if !error.is_transient() => return Err(error.into()),
+                _ => sleep(Duration::from_millis(20)).await,
+            }
+        };
+        writeln!(io::stdout(), "{reply}")?;
+    }
+    Ok(())
+}
+
+/// Runs a child process, in which each line of standard input is a request.
+pub(crate) fn run_node(number: &str, seeds: &str) -> Result<()> {
+    let number = number.parse()?;
+    let (runtime, (requests, inbox)) = (Runtime::new()?, unbounded_channel());
+    let node = serve(number, seeds.to_owned(), inbox);
+    runtime.spawn(async move {
+        if let Err(error) = node.await {
+            eprintln!("node {number} failed: {error}");
+            process::exit(1);
+        }
+    });
+    let _ = io::stdin().lines().map_while(io::Result::ok).try_for_each(|_| requests.send(()));
+    // The input has ended, so the demo was killed and could not clean up.
+    runtime.shutdown_background();
+    let _ = fs::remove_dir_all(directory(seeds));
+    Ok(())
+}
+
+/// A reply of the singleton actor, and the node that was the leader afterwards.
+pub(crate) struct Drawn {
+    pub(crate) leader: u64,
+    pub(crate) token: u64,
+    pub(crate) count: u64,
+}
+
+/// The child processes. Dropping this kills them and removes their data.
+pub(crate) struct Cluster {
+    seeds: String,
+    nodes: BTreeMap<u64, (Child, BufReader<pipe::Receiver>)>,
+}
+
+impl Cluster {
+    /// Chooses three free ports, and creates the directory.
+    pub(crate) fn new() -> Result<Self> {
+        let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0"));
+        let addresses = listeners.map(|listener| Ok(listener?.local_addr()?.to_string()));
+        let seeds = addresses.into_iter().collect::<Result<Vec<_>>>()?.join(",");
+        fs::create_dir(directory(&seeds))?;
+        Ok(Self { seeds, nodes: BTreeMap::new() })
+    }
+
+    /// Starts all nodes, and waits until each of them serves requests.
+    pub(crate) async fn start(&mut self) -> Result<()> {
+        for number in 1..=3 {
+            let mut child = Command::new(env::current_exe()?)
+                .args(["node", &number.to_string(), &self.seeds])
+                .stdin(Stdio::piped())
+                .stdout(Stdio::piped())
+                .spawn()?;
+            let output = child.stdout.take().ok_or("the node has no output")?;
+            let output = BufReader::new(pipe::Receiver::from_owned_fd(output.into())?);
+            self.nodes.insert(number, (child, output));
+        }
+        for number in 1..=3 {
+            self.draw_at(number).await?;
+        }
+        Ok(())
+    }
+
+    /// Connects a client, which sends each command to the node that runs its entity.
+    pub(crate) async fn client(&self) -> Result<Client> {
+        Ok(Client::connect(settings(&self.seeds).load()?, Env::production()).await?)
+    }
+
+    /// Draws an invoice number through a running node, because clients cannot reach singletons.
+    pub(crate) async fn draw(&mut self) -> Result<Drawn> {
+        self.draw_at(*self.nodes.keys().next().ok_or("no node is running")?).await
+    }
+
+    async fn draw_at(&mut self, number: u64) -> Result<Drawn> {
+        let (child, output) = self.nodes.get_mut(&number).ok_or("the node is not running")?;
+        let mut line = String::new();
+        if child.stdin.as_mut().is_some_and(|input| writeln!(input).is_ok()) {
+            output.read_line(&mut line).await?;
+        }
+        match line.split_whitespace().flat_map(str::parse).collect::<Vec<_>>()[..] {
+            [leader, token, count] => Ok(Drawn { leader, token, count }),
+            _ => Err(format!("node {number} exited by itself").into()),
+        }
+    }
+
+    /// Kills a node with SIGKILL, if it was started.
+    pub(crate) fn kill(&mut self, number: u64) -> Result<()> {
+        let Some((mut child, _)) = self.nodes.remove(&number) else { return Ok(()) };
+        ensure!(child.try_wait()?.is_none(), "node {number} exited by itself");
+        child.kill()?;
+        child.wait()?;
+        Ok(())
+    }
+
+    /// Returns the payment provider's calls, one per line: an invoice, its cents and a key.
+    pub(crate) fn charges(&self) -> io::Result<String> {
+        fs::read_to_string(directory(&self.seeds).join("charges"))
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        for number in 1..=3 {
+            let _ = self.kill(number);
+        }
+        let _ = fs::remove_dir_all(directory(&self.seeds));
+    }
+}
