@@ -66,28 +66,25 @@ async fn serve(number: usize, seeds: String, mut requests: UnboundedReceiver<()>
 
     let numbers = node.singleton_actor::<InvoiceNumbers>();
     while requests.recv().await.is_some() {
-        let reply = loop {
+        let (drawn, leader) = loop {
             match (numbers.ask(NextNumber).await, node.leader().current()) {
-                (Ok(n), Some(leader)) => {
-                    break format!("{} {} {}", leader.member.node, n.token, n.reply);
-                }
+                (Ok(drawn), Some(leader)) => break (drawn, leader.member.node),
                 (Err(error), _) if !error.is_transient() => return Err(error.into()),
                 _ => sleep(Duration::from_millis(20)).await,
             }
         };
-        writeln!(io::stdout(), "{reply}")?;
+        writeln!(io::stdout(), "{leader} {} {}", drawn.token, drawn.reply)?;
     }
     Ok(())
 }
 
 /// Runs a child process, in which each line of standard input is a request.
 pub(crate) fn run_node(number: &str, seeds: &str) -> Result<()> {
-    let number = number.parse()?;
     let (runtime, (requests, inbox)) = (Runtime::new()?, unbounded_channel());
-    let node = serve(number, seeds.to_owned(), inbox);
+    let node = serve(number.parse()?, seeds.to_owned(), inbox);
     runtime.spawn(async move {
         if let Err(error) = node.await {
-            eprintln!("node {number} failed: {error}");
+            eprintln!("a node failed: {error}");
             process::exit(1);
         }
     });
@@ -96,13 +93,6 @@ pub(crate) fn run_node(number: &str, seeds: &str) -> Result<()> {
     runtime.shutdown_background();
     let _ = fs::remove_dir_all(directory(seeds));
     Ok(())
-}
-
-/// A reply of the singleton actor, and the node that was the leader afterwards.
-pub(crate) struct Drawn {
-    pub(crate) leader: u64,
-    pub(crate) token: u64,
-    pub(crate) count: u64,
 }
 
 /// The child processes. Dropping this kills them and removes their data.
@@ -134,7 +124,7 @@ impl Cluster {
             self.nodes.insert(number, (child, output));
         }
         for number in 1..=3 {
-            self.draw_at(number).await?;
+            self.draw(number).await?;
         }
         Ok(())
     }
@@ -144,24 +134,19 @@ impl Cluster {
         Ok(Client::connect(settings(&self.seeds).load()?, Env::production()).await?)
     }
 
-    /// Draws an invoice number through a running node, because clients cannot reach singletons.
-    pub(crate) async fn draw(&mut self) -> Result<Drawn> {
-        self.draw_at(*self.nodes.keys().next().ok_or("no node is running")?).await
-    }
-
-    async fn draw_at(&mut self, number: u64) -> Result<Drawn> {
+    /// Asks the singleton actor for a number through a node, because clients cannot reach it.
+    /// Returns the leader, the actor's fencing token and its count.
+    pub(crate) async fn draw(&mut self, number: u64) -> Result<[u64; 3]> {
         let (child, output) = self.nodes.get_mut(&number).ok_or("the node is not running")?;
         let mut line = String::new();
         if child.stdin.as_mut().is_some_and(|input| writeln!(input).is_ok()) {
             output.read_line(&mut line).await?;
         }
-        match line.split_whitespace().flat_map(str::parse).collect::<Vec<_>>()[..] {
-            [leader, token, count] => Ok(Drawn { leader, token, count }),
-            _ => Err(format!("node {number} exited by itself").into()),
-        }
+        let reply: Vec<u64> = line.split_whitespace().flat_map(str::parse).collect();
+        reply.try_into().map_err(|_| format!("node {number} exited by itself").into())
     }
 
-    /// Kills a node with SIGKILL, if it was started.
+    /// Kills a node with SIGKILL, unless it has been killed already.
     pub(crate) fn kill(&mut self, number: u64) -> Result<()> {
         let Some((mut child, _)) = self.nodes.remove(&number) else { return Ok(()) };
         ensure!(child.try_wait()?.is_none(), "node {number} exited by itself");
@@ -170,9 +155,9 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns the payment provider's calls, one per line: an invoice, its cents and a key.
-    pub(crate) fn charges(&self) -> io::Result<String> {
-        fs::read_to_string(directory(&self.seeds).join("charges"))
+    /// Returns the payment provider's file, with an invoice, its cents and a key for each call.
+    pub(crate) fn charges_file(&self) -> PathBuf {
+        directory(&self.seeds).join("charges")
     }
 }
 

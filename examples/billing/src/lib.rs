@@ -1,8 +1,8 @@
 //! A usage billing application. Read this file first.
 //!
-//! - Each customer has an [`Account`], an event-sourced entity. Accounts are sharded over the nodes.
-//! - [`InvoiceNumbers`] is a singleton actor: the cluster runs one instance of it.
+//! - An [`Account`] is an event-sourced entity. Accounts are sharded across the nodes.
 //! - An [`Invoice`] is a workflow, which collects an account's debt with the activity [`Charge`].
+//! - [`InvoiceNumbers`] is a singleton actor: the cluster runs one instance of it.
 //!
 //! None of this code handles crashes. `main.rs` runs it on three processes and kills them, and
 //! `tests/it/main.rs` runs it in the simulator.
@@ -30,8 +30,6 @@ pub struct Totals {
     pub used: u64,
     /// The part of `used` that is on invoices.
     pub billed: u64,
-    /// The part of `billed` that has been paid.
-    pub paid: u64,
 }
 
 /// The events that are stored for an account, each with an amount in cents.
@@ -41,8 +39,6 @@ pub enum AccountEvent {
     Used(u64),
     /// Usage was put on an invoice.
     Billed(u64),
-    /// An invoice was paid.
-    Paid(u64),
 }
 
 /// Records usage that costs this many cents, and replies with the cost of all usage so far.
@@ -55,11 +51,6 @@ pub struct Use(pub u64);
 #[command(reply = u64)]
 pub struct Bill;
 
-/// Records a payment of this many cents.
-#[derive(Command)]
-#[command(reply = ())]
-pub struct Pay(pub u64);
-
 /// Reads the account's state.
 #[derive(Command)]
 #[command(reply = Totals)]
@@ -69,19 +60,18 @@ impl EventSourced for Account {
     const KIND: &'static str = "account";
     type State = Totals;
     type Event = AccountEvent;
-    type Commands = (Use, Bill, Pay, GetTotals);
+    type Commands = (Use, Bill, GetTotals);
 
     fn apply(totals: &mut Totals, event: &AccountEvent) {
         match event {
             AccountEvent::Used(cents) => totals.used += cents,
             AccountEvent::Billed(cents) => totals.billed += cents,
-            AccountEvent::Paid(cents) => totals.paid += cents,
         }
     }
 
     // After a crash, an account loads its newest snapshot and replays only the later events.
     fn settings(&self) -> EntitySettings {
-        EntitySettings::default().snapshot_every(50)
+        EntitySettings::default().snapshot_every(20)
     }
 }
 
@@ -96,12 +86,6 @@ impl Handle<Bill> for Account {
     fn handle(&self, totals: &Totals, _: Bill, _: &Context) -> Effect<Self, u64> {
         let cents = totals.used - totals.billed;
         Self::persist(AccountEvent::Billed(cents)).reply_with(cents)
-    }
-}
-
-impl Handle<Pay> for Account {
-    fn handle(&self, _: &Totals, Pay(cents): Pay, _: &Context) -> Effect<Self, ()> {
-        Self::persist(AccountEvent::Paid(cents)).no_reply()
     }
 }
 
@@ -140,7 +124,6 @@ impl Workflow for Invoice {
     async fn run(self, flow: Flow) -> Result<u64, StepError> {
         let cents = flow.ask::<Account, _>(&self.account, Bill).await?;
         flow.call(Charge { invoice: flow.key(), cents }).await?;
-        flow.ask::<Account, _>(&self.account, Pay(cents)).await?;
         Ok(cents)
     }
 }
@@ -148,7 +131,7 @@ impl Workflow for Invoice {
 /// An ordinary ractor actor that counts invoices in memory.
 ///
 /// If its node dies, a new instance counts from 1 again. Each reply comes with the instance's
-/// fencing token, which is higher for each instance, so the token and the count together are unique.
+/// fencing token, which is higher for each instance, so each pair of token and count is unique.
 pub struct InvoiceNumbers;
 
 /// Asks for the next count. Any node can send this command.

@@ -12,51 +12,36 @@ macro_rules! ensure {
 
 mod cluster;
 
-use std::{
-    collections::BTreeSet,
-    process::ExitCode,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
-    },
-    time::Duration,
-};
+use std::{cell::Cell, collections::BTreeSet, env, fs, path::Path, time::Duration};
 
 use billing::{Account, GetTotals, Invoice, Totals, Use};
-use cluster::{Cluster, Drawn};
+use cluster::Cluster;
 use duractor::{
     Client, RequestId,
     workflow::{Run, Start},
 };
-use tokio::{
-    signal::ctrl_c,
-    task::JoinSet,
-    time::{Instant, sleep, timeout},
-};
+use tokio::time::{Instant, sleep};
 
 type Result<T> = std::result::Result<T, duractor::BoxError>;
+/// The number of each started invoice, with its account.
+type Invoices = Vec<(String, u64)>;
 
-const ACCOUNTS: usize = 12;
+const ACCOUNTS: u64 = 12;
 /// The time after which the demo gives up.
 const TIMEOUT: Duration = Duration::from_secs(180);
 
-fn main() -> ExitCode {
-    let result = match &std::env::args().skip(1).collect::<Vec<_>>()[..] {
-        [] => run_demo(),
+fn main() -> Result<()> {
+    match &env::args().skip(1).collect::<Vec<_>>()[..] {
+        [] => tokio::runtime::Runtime::new()?.block_on(async {
+            tokio::select! {
+                biased;
+                _ = tokio::signal::ctrl_c() => Err("the demo was interrupted".into()),
+                () = sleep(TIMEOUT) => Err(format!("the demo did not finish in {TIMEOUT:?}").into()),
+                result = demo() => result,
+            }
+        }),
         [role, number, seeds] if role == "node" => cluster::run_node(number, seeds),
         _ => Err("the demo takes no arguments".into()),
-    };
-    result
-        .inspect_err(|error| eprintln!("FAILED: {error}"))
-        .map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
-}
-
-#[tokio::main]
-async fn run_demo() -> Result<()> {
-    tokio::select! {
-        biased;
-        _ = ctrl_c() => Err("interrupted".into()),
-        result = timeout(TIMEOUT, demo()) => result.map_err(|_| format!("not finished after {TIMEOUT:?}"))?,
     }
 }
 
@@ -65,155 +50,116 @@ async fn demo() -> Result<()> {
     println!("Starting three nodes, each a process with its own data directory.");
     let mut cluster = Cluster::new()?;
     cluster.start().await?;
-    let client = cluster.client().await?;
-    let mut load = Load::start(&client);
-    let writes = load.wait_for_writes().await?;
-    let mut invoices = start_invoices(&mut cluster, &client).await?;
-    println!(
-        "  {ACCOUNTS} accounts have {writes} acknowledged writes, and their invoices are running."
-    );
-
-    let old = cluster.draw().await?;
-    println!("Killing node {}, the leader, with SIGKILL.", old.leader);
-    load.take_longest_wait();
-    cluster.kill(old.leader)?;
-    let writes = load.wait_for_writes().await?;
-    println!("  {writes} more writes. The slowest took {} ms.", load.take_longest_wait());
-    let new = cluster.draw().await?;
-    ensure!(new.leader != old.leader && new.token > old.token, "the singleton did not move");
-    println!("  Node {} is the leader, and the singleton actor has moved there.", new.leader);
-    invoices.extend(start_invoices(&mut cluster, &client).await?);
-
-    println!("Killing the other two nodes, and restarting all three.");
-    (1..=3).try_for_each(|number| cluster.kill(number))?;
-    cluster.start().await?;
-    let writes = load.wait_for_writes().await?;
-    println!("  {writes} more writes. The slowest took {} ms.", load.take_longest_wait());
-
-    println!("Checking.");
-    check(&cluster, &client, load.stop().await?, &invoices).await?;
+    let (client, load) = (cluster.client().await?, Load::default());
+    let ((), invoices) = tokio::try_join!(load.run(&client), crash(&mut cluster, &client, &load))?;
+    check(&client, load.rounds.get(), &invoices, &cluster.charges_file()).await?;
     println!("Passed in {:.1} s.", began.elapsed().as_secs_f64());
     Ok(())
 }
 
-/// Starts an invoice for each account, and returns the accounts' indexes and the invoice numbers.
-async fn start_invoices(cluster: &mut Cluster, client: &Client) -> Result<Vec<(usize, String)>> {
-    let mut invoices = Vec::new();
-    for index in 0..ACCOUNTS {
-        let Drawn { token, count, .. } = cluster.draw().await?;
+/// Kills the leader and then all nodes, each time with writes and invoices in progress.
+async fn crash(cluster: &mut Cluster, client: &Client, load: &Load) -> Result<Invoices> {
+    println!("  {} writes to {ACCOUNTS} accounts are acknowledged.", load.wait(30).await);
+    let mut invoices = start_invoices(cluster, 1, client).await?;
+
+    let [old_leader, old_token, _] = cluster.draw(1).await?;
+    println!("Killing node {old_leader}, the leader, with SIGKILL during writes and invoices.");
+    let (killed, survivor) = (Instant::now(), old_leader % 3 + 1);
+    cluster.kill(old_leader)?;
+    // The first of these rounds may have been answered before the kill.
+    load.wait(2).await;
+    println!("  Every account accepts writes again after {} ms.", killed.elapsed().as_millis());
+    let [leader, token, _] = cluster.draw(survivor).await?;
+    ensure!(leader != old_leader && token > old_token, "the singleton actor did not move");
+    println!("  Node {leader} is the leader, and the singleton actor has moved there.");
+    println!("  {} writes are acknowledged.", load.wait(30).await);
+    invoices.extend(start_invoices(cluster, survivor, client).await?);
+
+    println!("Killing the other two nodes, and restarting all three.");
+    (1..=3).try_for_each(|number| cluster.kill(number))?;
+    cluster.start().await?;
+    load.wait(30).await;
+    load.is_stopped.set(true);
+    Ok(invoices)
+}
+
+/// Starts an invoice for each account, with numbers that are drawn through this node.
+async fn start_invoices(cluster: &mut Cluster, node: u64, client: &Client) -> Result<Invoices> {
+    let (mut invoices, mut starts) = (Vec::new(), Vec::new());
+    for account in 0..ACCOUNTS {
+        let [_, token, count] = cluster.draw(node).await?;
         let number = format!("{token}-{count}");
-        let start = Start(Invoice { account: index.to_string() });
-        let ask = client.entity::<Run<Invoice>>(&number)?.ask(start);
-        let is_new = ask.with_generated_request_id().timeout(TIMEOUT).await?;
-        ensure!(is_new, "invoice number {number} was issued twice");
-        invoices.push((index, number));
+        let run = client.entity::<Run<Invoice>>(&number)?;
+        let start = run.ask(Start(Invoice { account: account.to_string() }));
+        starts.push(start.with_generated_request_id().timeout(TIMEOUT));
+        invoices.push((number, account));
+    }
+    for is_new in client.ask_all(starts).await {
+        ensure!(is_new?, "an invoice number was issued twice");
     }
     Ok(invoices)
 }
 
-/// Compares the accounts with the acknowledged writes, and the invoices with the provider's file.
-async fn check(
-    cluster: &Cluster,
-    client: &Client,
-    writes: [u64; ACCOUNTS],
-    invoices: &[(usize, String)],
-) -> Result<()> {
-    let (mut billed, mut expected) = ([0; ACCOUNTS], Vec::new());
-    for (index, number) in invoices {
+/// Compares the accounts with the acknowledged writes, and the invoices with the provider's calls.
+async fn check(client: &Client, used: u64, invoices: &Invoices, calls: &Path) -> Result<()> {
+    let (mut billed, mut expected) = ([0; ACCOUNTS as usize], Vec::new());
+    for (number, account) in invoices {
         let cents = client.entity::<Run<Invoice>>(number)?.result().await??;
-        billed[*index] += cents;
+        billed[*account as usize] += cents;
         expected.push(format!("{number} {cents}"));
     }
-    for index in 0..ACCOUNTS {
-        let due = Totals { used: writes[index], billed: billed[index], paid: billed[index] };
-        let ask = client.entity::<Account>(&index.to_string())?.ask(GetTotals);
+    for (account, billed) in billed.into_iter().enumerate() {
+        let ask = client.entity::<Account>(&account.to_string())?.ask(GetTotals);
         let totals = ask.with_generated_request_id().timeout(TIMEOUT).await?;
-        ensure!(totals == due, "account {index} has {totals:?} instead of {due:?}");
+        let due = Totals { used, billed };
+        ensure!(totals == due, "account {account} has {totals:?} instead of {due:?}");
     }
-    println!("  All {} acknowledged writes took effect exactly once.", writes.iter().sum::<u64>());
+    println!("  All {} acknowledged writes took effect exactly once.", used * ACCOUNTS);
 
     // The provider charges once per idempotency key, so identical lines are one charge.
-    let calls = cluster.charges()?;
-    let distinct: BTreeSet<_> = calls.lines().collect();
-    let charges: Vec<_> =
-        distinct.iter().filter_map(|call| Some(call.rsplit_once(' ')?.0)).collect();
+    let calls = fs::read_to_string(calls)?;
+    let distinct: BTreeSet<_> = calls.lines().filter_map(|call| call.rsplit_once(' ')).collect();
+    let charges: Vec<_> = distinct.iter().map(|(charge, _key)| *charge).collect();
     expected.sort();
     ensure!(charges == expected, "the charges are {charges:?} instead of {expected:?}");
-    println!("  All {} invoices finished, each with one charge.", invoices.len());
-    let repeated = calls.lines().count() - distinct.len();
-    println!(
-        "  {repeated} interrupted calls to the provider were repeated with the same idempotency key."
-    );
+    let (count, repeated) = (charges.len(), calls.lines().count() - charges.len());
+    println!("  All {count} invoice workflows finished, each with one charge.");
+    println!("  {repeated} interrupted charges were retried with the same idempotency key.");
     Ok(())
 }
 
-/// One customer for each account, who writes without a pause.
-struct Load {
-    customers: JoinSet<Result<()>>,
-    progress: Arc<Progress>,
-}
-
+/// Writes without a pause, in rounds. In each round, every account uses one cent.
 #[derive(Default)]
-struct Progress {
-    /// The acknowledged writes of each account.
-    writes: [AtomicU64; ACCOUNTS],
-    longest_wait_ms: AtomicU64,
-    is_stopped: AtomicBool,
-}
-
-impl Progress {
-    fn writes(&self) -> [u64; ACCOUNTS] {
-        self.writes.each_ref().map(|writes| writes.load(Relaxed))
-    }
-}
-
-/// Uses one cent at a time, and checks each reply.
-async fn customer(client: Client, index: usize, progress: Arc<Progress>) -> Result<()> {
-    let account = client.entity::<Account>(&index.to_string())?;
-    while !progress.is_stopped.load(Relaxed) {
-        let (write, sent) = (progress.writes[index].load(Relaxed) + 1, Instant::now());
-        // With a request id, the client retries through any crash, and the write counts once.
-        let id = RequestId::new(&format!("use-{write}"))?;
-        let used = account.ask(Use(1)).request_id(id).timeout(TIMEOUT).await?;
-        ensure!(used == write, "account {index} has used {used} cents after {write} writes");
-        progress.writes[index].store(write, Relaxed);
-        progress.longest_wait_ms.fetch_max(sent.elapsed().as_millis().try_into()?, Relaxed);
-    }
-    Ok(())
+struct Load {
+    rounds: Cell<u64>,
+    is_stopped: Cell<bool>,
 }
 
 impl Load {
-    fn start(client: &Client) -> Self {
-        let progress = Arc::<Progress>::default();
-        let customers =
-            (0..ACCOUNTS).map(|index| customer(client.clone(), index, progress.clone()));
-        Self { customers: customers.collect(), progress }
-    }
-
-    /// Waits until every account has 100 more writes, and returns the number of new writes.
-    async fn wait_for_writes(&mut self) -> Result<u64> {
-        let before = self.progress.writes();
-        loop {
-            if let Some(failed) = self.customers.try_join_next() {
-                failed??;
+    async fn run(&self, client: &Client) -> Result<()> {
+        while !self.is_stopped.get() {
+            let (round, mut writes) = (self.rounds.get() + 1, Vec::new());
+            for account in 0..ACCOUNTS {
+                // With a request id, the client retries through crashes and the write counts once.
+                let id = RequestId::new(&format!("round-{round}"))?;
+                let account = client.entity::<Account>(&account.to_string())?;
+                writes.push(account.ask(Use(1)).request_id(id).timeout(TIMEOUT));
             }
-            let new = self.progress.writes().into_iter().zip(before).map(|(now, then)| now - then);
-            if new.clone().all(|writes| writes >= 100) {
-                return Ok(new.sum());
+            for (account, used) in client.ask_all(writes).await.into_iter().enumerate() {
+                let used = used?;
+                ensure!(used == round, "account {account} has {used} cents after {round} writes");
             }
-            sleep(Duration::from_millis(10)).await;
+            self.rounds.set(round);
         }
+        Ok(())
     }
 
-    /// Returns the milliseconds that the slowest write since the last call took.
-    fn take_longest_wait(&self) -> u64 {
-        self.progress.longest_wait_ms.swap(0, Relaxed)
-    }
-
-    /// Lets each customer finish its last write, and returns the writes of each account.
-    async fn stop(self) -> Result<[u64; ACCOUNTS]> {
-        self.progress.is_stopped.store(true, Relaxed);
-        self.customers.join_all().await.into_iter().collect::<Result<()>>()?;
-        Ok(self.progress.writes())
+    /// Waits for this many more rounds, and returns the number of acknowledged writes.
+    async fn wait(&self, rounds: u64) -> u64 {
+        let goal = self.rounds.get() + rounds;
+        while self.rounds.get() < goal {
+            sleep(Duration::from_millis(5)).await;
+        }
+        self.rounds.get() * ACCOUNTS
     }
 }

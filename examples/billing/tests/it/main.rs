@@ -65,7 +65,7 @@ async fn usage_is_charged_once_despite_crashes(world: World) {
         world.until("the invoice is paid", Duration::from_secs(120), is_paid).await;
     }
     let totals = account.ask(GetTotals).await.unwrap();
-    assert_eq!([totals.used, totals.billed, totals.paid], [21; 3]);
+    assert_eq!((totals.used, totals.billed), (21, 21));
     let charges = world.shared("provider", Provider::default).lock().unwrap().clone();
     assert_eq!((charges.len(), charges.values().sum()), (6, 21));
 }
