@@ -12,7 +12,7 @@ macro_rules! ensure {
 
 mod cluster;
 
-use std::{cell::Cell, collections::BTreeSet, env, fs, path::Path, time::Duration};
+use std::{cell::Cell, collections::BTreeSet, env, fs, path::Path, process, time::Duration};
 
 use billing::{Account, GetTotals, Invoice, Totals, Use};
 use cluster::Cluster;
@@ -30,18 +30,25 @@ const ACCOUNTS: u64 = 12;
 /// The time after which the demo gives up.
 const TIMEOUT: Duration = Duration::from_secs(180);
 
-fn main() -> Result<()> {
-    match &env::args().skip(1).collect::<Vec<_>>()[..] {
-        [] => tokio::runtime::Runtime::new()?.block_on(async {
-            tokio::select! {
-                biased;
-                _ = tokio::signal::ctrl_c() => Err("the demo was interrupted".into()),
-                () = sleep(TIMEOUT) => Err(format!("the demo did not finish in {TIMEOUT:?}").into()),
-                result = demo() => result,
-            }
-        }),
+fn main() {
+    let result = match &env::args().skip(1).collect::<Vec<_>>()[..] {
+        [] => run_demo(),
         [role, number, seeds] if role == "node" => cluster::run_node(number, seeds),
         _ => Err("the demo takes no arguments".into()),
+    };
+    if let Err(error) = result {
+        eprintln!("Failed: {error}");
+        process::exit(1);
+    }
+}
+
+#[tokio::main]
+async fn run_demo() -> Result<()> {
+    tokio::select! {
+        biased;
+        _ = tokio::signal::ctrl_c() => Err("the demo was interrupted".into()),
+        () = sleep(TIMEOUT) => Err(format!("the demo did not finish in {TIMEOUT:?}").into()),
+        result = demo() => result,
     }
 }
 
@@ -68,7 +75,7 @@ async fn crash(cluster: &mut Cluster, client: &Client, load: &Load) -> Result<In
     cluster.kill(old_leader)?;
     // The first of these rounds may have been answered before the kill.
     load.wait(2).await;
-    println!("  Every account accepts writes again after {} ms.", killed.elapsed().as_millis());
+    println!("  Every account accepts writes again within {} ms.", killed.elapsed().as_millis());
     let [leader, token, _] = cluster.draw(survivor).await?;
     ensure!(leader != old_leader && token > old_token, "the singleton actor did not move");
     println!("  Node {leader} is the leader, and the singleton actor has moved there.");
@@ -79,6 +86,7 @@ async fn crash(cluster: &mut Cluster, client: &Client, load: &Load) -> Result<In
     (1..=3).try_for_each(|number| cluster.kill(number))?;
     cluster.start().await?;
     load.wait(30).await;
+    println!("  The cluster has recovered. Checking the results.");
     load.is_stopped.set(true);
     Ok(invoices)
 }
@@ -128,7 +136,7 @@ async fn check(client: &Client, used: u64, invoices: &Invoices, calls: &Path) ->
     Ok(())
 }
 
-/// Writes without a pause, in rounds. In each round, every account uses one cent.
+/// Continuous writes, in rounds. In each round, every account uses one cent.
 #[derive(Default)]
 struct Load {
     rounds: Cell<u64>,
