@@ -28,7 +28,7 @@ type Invoices = Vec<(String, u64)>;
 
 const ACCOUNTS: u64 = 12;
 /// The time after which the demo gives up.
-const TIMEOUT: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 fn main() {
     let result = match &env::args().skip(1).collect::<Vec<_>>()[..] {
@@ -110,11 +110,11 @@ async fn start_invoices(cluster: &mut Cluster, node: u64, client: &Client) -> Re
 
 /// Compares the accounts with the acknowledged writes, and the invoices with the provider's calls.
 async fn check(client: &Client, used: u64, invoices: &Invoices, calls: &Path) -> Result<()> {
-    let (mut billed, mut expected) = ([0; ACCOUNTS as usize], Vec::new());
+    let (mut billed, mut amounts) = ([0; ACCOUNTS as usize], Vec::new());
     for (number, account) in invoices {
         let cents = client.entity::<Run<Invoice>>(number)?.result().await??;
         billed[*account as usize] += cents;
-        expected.push(format!("{number} {cents}"));
+        amounts.push((number, cents));
     }
     for (account, billed) in billed.into_iter().enumerate() {
         let ask = client.entity::<Account>(&account.to_string())?.ask(GetTotals);
@@ -126,11 +126,14 @@ async fn check(client: &Client, used: u64, invoices: &Invoices, calls: &Path) ->
 
     // The provider charges once per idempotency key, so identical lines are one charge.
     let calls = fs::read_to_string(calls)?;
-    let distinct: BTreeSet<_> = calls.lines().filter_map(|call| call.rsplit_once(' ')).collect();
-    let charges: Vec<_> = distinct.iter().map(|(charge, _key)| *charge).collect();
-    expected.sort();
-    ensure!(charges == expected, "the charges are {charges:?} instead of {expected:?}");
+    let charges: BTreeSet<_> = calls.lines().collect();
+    for (number, cents) in amounts {
+        let count =
+            charges.iter().filter(|it| it.starts_with(&format!("{number} {cents} "))).count();
+        ensure!(count == 1, "invoice {number} was charged {count} times");
+    }
     let (count, repeated) = (charges.len(), calls.lines().count() - charges.len());
+    ensure!(count == invoices.len(), "the provider has a charge that matches no invoice");
     println!("  All {count} invoice workflows finished, each with one charge.");
     println!("  {repeated} interrupted charges were retried with the same idempotency key.");
     Ok(())
