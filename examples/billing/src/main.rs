@@ -1,4 +1,4 @@
-//! The demo: `cargo run -p billing`. It runs the application in `lib.rs` on three processes, kills
+//! The demo: `cargo run --example billing`. It runs the application in `lib.rs` on three processes, kills
 //! them under load, and checks that nothing was lost or done twice.
 
 /// Returns an error with this message unless the condition holds.
