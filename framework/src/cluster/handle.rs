@@ -38,7 +38,6 @@ use super::{
     },
     planner::balance::Rules,
     protocol::{
-        connect::Connect,
         discovery::{Dialled, Discovery, Finder},
         groups::Groups,
         wire::{Reply, Request},
@@ -72,7 +71,6 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Clone)]
 pub struct Cluster {
     pub(super) shared: Arc<ClusterContext>,
-    connect: Arc<dyn Connect>,
     manager: ActorRef<ManagerMessage>,
     readiness: Arc<Readiness>,
 }
@@ -280,13 +278,9 @@ impl Cluster {
         let rules = rules.unwrap_or_else(|| Rules::of_margin(config.cluster.load_margin_percent));
         let records = StateStore::new(groups.clone(), mirror.clone(), env.clone())?;
         let known: Vec<_> = identity.peers.iter().map(|(_, address)| address.clone()).collect();
-        let shared =
-            ClusterContext::new((config, env), identity, address, gate.clone(), (groups, mirror));
-        let _ = shared.connect.set(connect.clone());
+        let (links, stores) = ((connect, gate.clone()), (groups, mirror, storage));
+        let shared = ClusterContext::new((config, env), identity, address, links, stores);
         *lock(&shared.copy_check.counters) = counters;
-        if let Some(storage) = storage {
-            shared.storage.get_or_init(|| storage);
-        }
         if !entities {
             shared.hook_registry.no_members();
         }
@@ -309,17 +303,17 @@ impl Cluster {
         shared.spawn(tick(shared.clone(), manager.clone(), ticking.clone()));
         shared.spawn(tick_on_change(shared.groups.clone(), manager.clone(), ticking));
         let dialled = Dialled(known.into_iter().collect());
-        shared.spawn(find(shared.clone(), connect.clone(), discovery, dialled));
+        shared.spawn(find(shared.clone(), discovery, dialled));
         shared.spawn(old_copy::run(shared.clone()));
         if let Some((store, claim)) = witness {
             shared.spawn(witness::run(shared.clone(), store, claim));
         }
         shared.spawn(mirroring::run(shared.clone()));
-        shared.spawn(watch_certificate(shared.clone(), connect.clone()));
-        shared.spawn(disconnect_on_log_stop(shared.groups.clone(), connect.clone()));
+        shared.spawn(watch_certificate(shared.clone()));
+        shared.spawn(disconnect_on_log_stop(shared.clone()));
         tracing::info!(me = %shared.me, address = shared.address, "node started as a cluster member");
         let readiness = Readiness::start(&shared);
-        Ok(Self { shared, connect, manager, readiness })
+        Ok(Self { shared, manager, readiness })
     }
 
     /// Returns this node's member id.
@@ -336,7 +330,7 @@ impl Cluster {
 
     /// Returns the database's stores, if `journal.url` is set.
     pub(crate) fn shared_storage(&self) -> Option<&SharedStorage> {
-        self.shared.storage.get()
+        self.shared.storage.as_ref()
     }
 
     pub(crate) fn mirror(&self) -> Arc<Mirror> {
@@ -416,13 +410,13 @@ impl Cluster {
     /// Returns the certificates in use, or `None` if this node does not use TLS.
     #[must_use]
     pub fn certificates(&self) -> Option<Certificates> {
-        self.connect.certificates()
+        self.shared.connect.certificates()
     }
 
     /// Returns the bytes that this node has exchanged with each peer.
     #[must_use]
     pub fn link_traffic(&self) -> Vec<LinkTraffic> {
-        self.connect.traffic()
+        self.shared.connect.traffic()
     }
 
     /// Returns this node's copy of the cluster state.
@@ -445,7 +439,7 @@ impl Cluster {
     /// Returns a serializable status report of the cluster, as seen by this node.
     #[must_use]
     pub fn status(&self) -> ClusterStatus {
-        status(&self.shared, &*self.connect)
+        status(&self.shared)
     }
 
     /// Lets this node's replicas continue without the absent voters that they are [waiting
@@ -566,7 +560,7 @@ impl Cluster {
             drop(saving);
             self.shared.queries.clear();
             self.shared.groups.shutdown().await;
-            self.connect.disconnect().await;
+            self.shared.connect.disconnect().await;
         })
     }
 
@@ -683,24 +677,19 @@ async fn tick_on_change(
 
 /// Disconnects the node when its log stops, so that it counts as down. Other nodes then take over
 /// its leaderships and eventually its replicas, and no quorum relies on it.
-async fn disconnect_on_log_stop(groups: Arc<dyn Groups>, connect: Arc<dyn Connect>) {
-    let error = groups.stopped().await;
+async fn disconnect_on_log_stop(shared: Arc<ClusterContext>) {
+    let error = shared.groups.stopped().await;
     if matches!(error, JournalError::Closed) {
         tracing::info!("the log was closed, as during shutdown; closing the links");
     } else {
         tracing::error!(%error, "the log no longer accepts writes; this node is disconnected from \
                                its cluster until it is restarted");
     }
-    connect.disconnect().await;
+    shared.connect.disconnect().await;
 }
 
 /// Runs discovery for as long as the node runs, because the addresses behind a name can change.
-async fn find(
-    shared: Arc<ClusterContext>,
-    connect: Arc<dyn Connect>,
-    sources: Vec<Arc<dyn Discovery>>,
-    mut dialled: Dialled,
-) {
+async fn find(shared: Arc<ClusterContext>, sources: Vec<Arc<dyn Discovery>>, mut dialled: Dialled) {
     let discovery = &shared.config.discovery;
     let (mut pause, longest) = (discovery.retry_min_ms, discovery.retry_max_ms);
     let mut finder = Finder::new(&sources);
@@ -714,7 +703,7 @@ async fn find(
         // the seed was removed.
         let sees_second = shared.second_cluster().is_some();
         let is_useless = |address: &str| {
-            errors.is_empty() && (sees_second || connect.unreached(address).is_some())
+            errors.is_empty() && (sees_second || shared.connect.unreached(address).is_some())
         };
         // Include the peers from the previous run, which matter until the state is loaded.
         let is_member = |address: &str| {

@@ -186,9 +186,9 @@ impl Connect for TcpConnector {
 
 /// Reports certificates whose renewal is overdue. Established links survive expiry, so it would
 /// otherwise show only when a node starts or a link breaks.
-pub(super) async fn watch_certificate(shared: Arc<ClusterContext>, connect: Arc<dyn Connect>) {
-    while let Some(not_after) = connect.valid_until() {
-        let (own, ca) = match connect.certificates() {
+pub(super) async fn watch_certificate(shared: Arc<ClusterContext>) {
+    while let Some(not_after) = shared.connect.valid_until() {
+        let (own, ca) = match shared.connect.certificates() {
             Some(certificates) => (certificates.own, certificates.ca),
             None => (Validity { not_before: Timestamp(0), not_after }, None),
         };

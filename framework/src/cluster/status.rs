@@ -17,7 +17,6 @@ use super::{
         balance_status::BalanceStatus,
         redundancy::{MAX_DELAY, can_write, spare},
     },
-    protocol::connect::Connect,
 };
 use crate::support::locks::lock;
 
@@ -177,7 +176,7 @@ fn waiting_for_voters(groups: &[GroupStatus]) -> Option<String> {
     })
 }
 
-pub(super) fn status(shared: &ClusterContext, connect: &dyn Connect) -> ClusterStatus {
+pub(super) fn status(shared: &ClusterContext) -> ClusterStatus {
     let identity = shared.identity();
     let state = shared.state();
     let groups = shared.all_groups();
@@ -210,7 +209,7 @@ pub(super) fn status(shared: &ClusterContext, connect: &dyn Connect) -> ClusterS
     problems.extend(shared.disk_full_error().map(|error| error.to_string()));
     let unreachable_members = members.iter().filter(|member| !member.up);
     problems.extend(unreachable_members.map(|MemberStatus { member, address, .. }| {
-        let reason = connect.unreached(address).map(|reason| format!(": {reason}"));
+        let reason = shared.connect.unreached(address).map(|reason| format!(": {reason}"));
         format!("node {member}: unreachable{}", reason.unwrap_or_default())
     }));
     let balance = shared.overview().map(|balance| with_local_drain_status(shared, balance));
@@ -228,7 +227,7 @@ pub(super) fn status(shared: &ClusterContext, connect: &dyn Connect) -> ClusterS
     let damage = shared.groups.scrub_status().into_iter().flat_map(|scrub| scrub.unrepaired);
     problems.extend(damage.map(|damage| format!("the scrub found damage: {damage}")));
     problems.extend(shared.problems());
-    problems.extend(connect.problems());
+    problems.extend(shared.connect.problems());
     // Only the cluster leader knows the other nodes' disks, and the shards that are not on this one.
     let survived = balance.as_ref().map_or(Some(0), |balance| balance.failures_survived);
     let failures_survived = survived.map_or(survived_here, |all| all.min(survived_here));

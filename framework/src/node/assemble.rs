@@ -166,7 +166,7 @@ pub(super) async fn assemble(
     }
     let watcher_task = AbortOnDrop::new(&tokio::spawn(watcher.run()));
     let follow_keys = |keyring: &Keyring| tokio::spawn(keyring.clone().follow(shared.env.clone()));
-    let key_task = shared.keyring.get().map(|keyring| AbortOnDrop::new(&follow_keys(keyring)));
+    let key_task = shared.keyring.as_ref().map(|keyring| AbortOnDrop::new(&follow_keys(keyring)));
     for task in std::iter::once(watcher_task).chain(startup.tasks.drain(..)).chain(key_task) {
         keep(&root, task)?;
     }

@@ -359,24 +359,16 @@ impl NodeBuilder {
             }
         };
         let admission = self.declared.admission.take().expect("a service declares the admission");
+        let mirror = self.cluster.as_ref().map(Cluster::mirror).unwrap_or_default();
         let shared = NodeContext::new(
-            self.env,
-            journal.clone(),
+            (self.env, self.tracer),
+            (journal.clone(), mirror),
             snapshots.clone(),
+            keyring,
             remote,
             (take(&mut self.declared.states), admission),
-            self.recoveries,
-            self.max_open,
+            (self.recoveries, self.max_open),
         );
-        if let Some(keyring) = keyring {
-            shared.keyring.get_or_init(|| keyring);
-        }
-        if let Some(cluster) = &self.cluster {
-            shared.mirror.get_or_init(|| cluster.mirror());
-        }
-        if let Some(tracer) = self.tracer {
-            shared.tracer.get_or_init(|| tracer);
-        }
         let configured = self.cluster.as_ref().map(|cluster| &cluster.config().tenants);
         if let Some(limits) = self.tenants.as_ref().or(configured) {
             shared.tenant_limiter.configure(limits);

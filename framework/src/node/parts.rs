@@ -108,7 +108,7 @@ impl Node {
     /// Returns the keys with which the node encrypts its data, or `None` if encryption is off.
     #[must_use]
     pub fn keyring(&self) -> Option<duractor_journal::encryption::Keyring> {
-        self.shared.keyring.get().cloned()
+        self.shared.keyring.clone()
     }
 
     /// Connects the node to its archiver. Only the first call has an effect.

@@ -24,8 +24,7 @@ impl EncryptionStatus {
         let read_models = shared.observed.readers.key_usage.get().into_iter().flat_map(|it| it());
         let files = files.chain(read_models);
         let usage = KeyUsage::totals(files);
-        let keyring = shared.keyring.get();
-        let Some(keyring) = keyring else {
+        let Some(keyring) = &shared.keyring else {
             return Self { keys: Vec::new(), usage, problems: Vec::new() };
         };
         let keys = keyring.key_ids();

@@ -354,7 +354,7 @@ impl<E: EventSourced> EntityRef<E> {
 
 /// Adds the caller's trace context to a command for one of the application's entities.
 fn join_current_trace(registry: &EntityRegistry, kind: &str, options: &mut Options) {
-    let tracer = registry.shared.tracer.get().filter(|_| !is_reserved(kind));
+    let tracer = registry.shared.tracer.as_ref().filter(|_| !is_reserved(kind));
     options.metadata.join_current_trace(tracer);
 }
 

@@ -15,7 +15,7 @@ use std::{
 
 use duractor_journal::{
     EntityId, Env, Journal, JournalError, Limits, Member, ShardId, SharedShardMap, Tenant, Term,
-    Timestamp, shard_map::PerShard,
+    Timestamp, encryption::Keyring, shard_map::PerShard,
 };
 use duractor_snapshot::SnapshotStore;
 use futures_util::future::BoxFuture;
@@ -278,7 +278,7 @@ pub(crate) struct NodeContext {
     pub(crate) feeds: Arc<Feeds>,
     /// The lineage of the writer epochs. See also [`current_lineage`](Self::current_lineage).
     pub(crate) lineage: LineageWatch,
-    pub(crate) mirror: OnceLock<Arc<Mirror>>,
+    mirror: Arc<Mirror>,
     pub(crate) admission: Arc<dyn Admission>,
     states: States,
     /// The load on each shard.
@@ -304,9 +304,9 @@ pub(crate) struct NodeContext {
     pub(crate) mixed_versions: AtomicBool,
     /// The highest level that every member supports.
     pub(crate) level: AtomicU16,
-    pub(crate) tracer: OnceLock<Arc<dyn Tracer>>,
+    pub(crate) tracer: Option<Arc<dyn Tracer>>,
     /// Set if the node's data is encrypted.
-    pub(crate) keyring: OnceLock<duractor_journal::encryption::Keyring>,
+    pub(crate) keyring: Option<Keyring>,
     pub(crate) quarantine_log: QuarantineLog,
     pub(crate) tenant_limiter: TenantLimiter,
     /// Whether a named tenant has been used on this node.
@@ -324,13 +324,13 @@ pub(crate) struct NodeContext {
 
 impl NodeContext {
     pub(crate) fn new(
-        env: Env,
-        journal: Arc<dyn Journal>,
+        (env, tracer): (Env, Option<Arc<dyn Tracer>>),
+        (journal, mirror): (Arc<dyn Journal>, Arc<Mirror>),
         snapshots: Arc<dyn SnapshotStore>,
+        keyring: Option<Keyring>,
         (replicator, router): (Option<Arc<SnapshotReplicator>>, Option<Arc<Router>>),
         (states, admission): (States, Arc<dyn Admission>),
-        recoveries: usize,
-        max_open: u64,
+        (recoveries, max_open): (usize, u64),
     ) -> Arc<Self> {
         let limits = journal.limits();
         let map = journal.shard_map();
@@ -357,7 +357,7 @@ impl NodeContext {
             observed: Observed::default(),
             feeds: Arc::default(),
             lineage: LineageWatch::default(),
-            mirror: OnceLock::new(),
+            mirror,
             admission,
             states,
             start: Instant::now(),
@@ -373,8 +373,8 @@ impl NodeContext {
             handoff_hooks: OnceLock::new(),
             mixed_versions: AtomicBool::new(false),
             level: AtomicU16::new(LEVEL),
-            tracer: OnceLock::new(),
-            keyring: OnceLock::new(),
+            tracer,
+            keyring,
             quarantine_log: QuarantineLog::default(),
             tenant_limiter: TenantLimiter::default(),
             has_tenants: AtomicBool::new(false),
@@ -388,7 +388,7 @@ impl NodeContext {
 
     /// Returns the reader of the streams of shard 0 that every member has.
     pub(crate) fn mirror(&self) -> &Mirror {
-        self.mirror.get_or_init(Arc::default)
+        &self.mirror
     }
 
     /// Returns the state that a service has declared. This is a short search without a lock.

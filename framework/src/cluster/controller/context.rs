@@ -103,7 +103,7 @@ pub(crate) struct Witness {
 pub(crate) struct ClusterContext {
     /// The configuration at startup. See [`settings`](Self::settings) for keys that reload.
     pub(crate) config: Arc<Config>,
-    pub(crate) connect: OnceLock<Arc<dyn Connect>>,
+    pub(crate) connect: Arc<dyn Connect>,
     pub(crate) env: Env,
     pub(crate) me: Member,
     pub(crate) address: String,
@@ -112,7 +112,7 @@ pub(crate) struct ClusterContext {
     pub(crate) calls: RpcClient,
     pub(crate) groups: Arc<dyn Groups>,
     /// The database's stores, if `journal.url` is set.
-    pub(crate) storage: OnceLock<SharedStorage>,
+    pub(crate) storage: Option<SharedStorage>,
     /// Whether this node reaches that database, but not most other nodes.
     pub(crate) is_isolated: AtomicBool,
     pub(crate) hook_registry: HookRegistry,
@@ -189,14 +189,14 @@ impl ClusterContext {
         (config, env): (Config, Env),
         identity: Identity,
         address: String,
-        gate: Arc<PeerFilter>,
-        (groups, mirror): (Arc<dyn Groups>, Arc<Mirror>),
+        (connect, gate): (Arc<dyn Connect>, Arc<PeerFilter>),
+        (groups, mirror, storage): (Arc<dyn Groups>, Arc<Mirror>, Option<SharedStorage>),
     ) -> Arc<Self> {
         let calls = RpcClient::new(gate.clone(), env.entropy.next_u64());
         let me = identity.member();
         Arc::new(Self {
             config: Arc::new(config),
-            connect: OnceLock::new(),
+            connect,
             env,
             me,
             address,
@@ -204,7 +204,7 @@ impl ClusterContext {
             gate,
             calls,
             groups,
-            storage: OnceLock::new(),
+            storage,
             is_isolated: AtomicBool::new(false),
             hook_registry: HookRegistry::default(),
             clients: ConnectedClients::default(),
@@ -241,8 +241,7 @@ impl ClusterContext {
 
     /// Returns the configuration in effect.
     pub(crate) fn settings(&self) -> Arc<Config> {
-        let reloaded = self.connect.get().and_then(|connect| connect.reloaded());
-        reloaded.unwrap_or_else(|| self.config.clone())
+        self.connect.reloaded().unwrap_or_else(|| self.config.clone())
     }
 
     /// Returns the time limit for a membership operation.
@@ -252,7 +251,7 @@ impl ClusterContext {
 
     /// Returns the nodes that are registered in the database, if there is one and it is reachable.
     pub(crate) fn live_nodes(&self) -> Vec<LiveNode> {
-        self.storage.get().and_then(|storage| storage.leases.nodes().ok()).unwrap_or_default()
+        self.storage.as_ref().and_then(|storage| storage.leases.nodes().ok()).unwrap_or_default()
     }
 
     pub(crate) fn identity(&self) -> Identity {
@@ -412,7 +411,7 @@ impl ClusterContext {
     /// Returns the replicas that this node knows at first hand to be unable to acknowledge writes.
     pub(crate) fn impaired_here(&self) -> Vec<Replica> {
         let groups = self.all_groups();
-        if self.storage.get().is_some_and(|storage| storage.leases.nodes().is_err()) {
+        if self.storage.as_ref().is_some_and(|storage| storage.leases.nodes().is_err()) {
             return groups.iter().map(|group| (group.shard, self.me)).collect();
         }
         // A replica on a full disk soon falls behind, which would hide the planted bug.
@@ -445,7 +444,7 @@ impl ClusterContext {
         MemberReport {
             properties: Properties::of(&self.config),
             // A cluster never asks a database that cannot split shards to do so.
-            level: if self.groups.can_split() || self.storage.get().is_some() {
+            level: if self.groups.can_split() || self.storage.is_some() {
                 LEVEL
             } else {
                 SPLIT_LEVEL - 1

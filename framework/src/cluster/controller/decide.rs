@@ -78,7 +78,7 @@ impl Decider {
         self.check_reports(&request)?;
         let done = |()| Reply::Done;
         match request {
-            Request::Join { .. } if self.shared.storage.get().is_some() => {
+            Request::Join { .. } if self.shared.storage.is_some() => {
                 let reason = "this cluster's data is in a database; set journal.url as on its \
                               other nodes";
                 Err(RejectReason::OtherCluster { reason: reason.into() }.into())

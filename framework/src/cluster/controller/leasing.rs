@@ -62,7 +62,7 @@ pub(super) struct Candidate {
 
 impl Candidate {
     pub(super) fn update(&mut self, shared: &Arc<ClusterContext>) {
-        let Some(storage) = shared.storage.get() else { return };
+        let Some(storage) = &shared.storage else { return };
         if shared.removal().is_some() {
             return storage.leases.set_candidacy(Candidacy::Withdrawn);
         }

@@ -262,7 +262,7 @@ impl ManagerState {
         let mut identity = shared.identity();
         if self.decider.records.state.revision == 0
             || identity.peers == peers
-            || shared.storage.get().is_some()
+            || shared.storage.is_some()
         {
             return Ok(());
         }

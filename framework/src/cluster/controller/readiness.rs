@@ -130,7 +130,7 @@ fn check_member(shared: &ClusterContext) -> Result<(), NotReady> {
     match state.phase_of(shared.me) {
         _ if shared.removal().is_some() => Err(NotReady::Removed),
         Some(Phase::Leaving | Phase::Removing | Phase::Removed) => Err(NotReady::Removed),
-        _ if shared.storage.get().is_some_and(|it| it.leases.nodes().is_err()) => {
+        _ if shared.storage.as_ref().is_some_and(|it| it.leases.nodes().is_err()) => {
             Err(NotReady::NoDatabase)
         }
         None | Some(Phase::Joining) => Err(NotReady::Starting),
@@ -143,7 +143,7 @@ fn check_member(shared: &ClusterContext) -> Result<(), NotReady> {
 /// Returns whether this node reaches too few members to be useful. A minority of the members can
 /// still hold the quorums of some shards.
 fn is_cut_off(shared: &ClusterContext, state: &ClusterState) -> bool {
-    if shared.storage.get().is_some() {
+    if shared.storage.is_some() {
         return shared.is_isolated.load(Ordering::Relaxed);
     }
     let members = || state.in_phase(&[Phase::Joined, Phase::Leaving]);

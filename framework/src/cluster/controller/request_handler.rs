@@ -114,10 +114,8 @@ impl RequestHandler {
                         if self.rejected.is_new(from, &rejection) {
                             tracing::warn!(%from, %rejection, "rejected a peer node");
                         }
-                        if let (RejectReason::OtherCluster { .. }, Some(connect)) =
-                            (&rejection, shared.connect.get())
-                        {
-                            connect.mark_foreign(from, session);
+                        if matches!(rejection, RejectReason::OtherCluster { .. }) {
+                            shared.connect.mark_foreign(from, session);
                         }
                         reject_peer(shared, from, rejection);
                     }

@@ -98,7 +98,7 @@ impl Incarnation {
         let mut traced = None;
         let has_metadata = !envelope.options().metadata.is_empty();
         if has_metadata {
-            let tracer = self.mailbox.kind.shared.tracer.get();
+            let tracer = self.mailbox.kind.shared.tracer.as_ref();
             let begun =
                 tracer.and_then(|it| command_span::begin(&**it, &self.mailbox.id, &*envelope));
             let (span, metadata) = begun.unzip();

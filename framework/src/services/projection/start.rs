@@ -86,7 +86,7 @@ pub(crate) fn start(
         return Ok(Vec::new());
     }
     let map = shared.map.clone();
-    let keyring = shared.keyring.get().cloned();
+    let keyring = shared.keyring.clone();
     let env = shared.env.clone();
     let storage_id = shared.journal.storage_id();
     let site = Arc::new(Site { env, map, data_dir: data_dir.into(), keyring, storage_id });

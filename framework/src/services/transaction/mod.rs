@@ -293,7 +293,7 @@ impl Transaction {
     async fn run_inner(mut self) -> Result<TransactionReplies, TransactionError> {
         self.check()?;
         admit(&self.shared, &self.plan.parts)?;
-        self.plan.metadata.join_current_trace(self.shared.tracer.get());
+        self.plan.metadata.join_current_trace(self.shared.tracer.as_ref());
         let deadline = deadline(self.plan.timeout);
         let shared = self.shared;
         let parts = Arc::<[Part]>::from(self.plan.parts);
