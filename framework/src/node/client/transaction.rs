@@ -2,15 +2,13 @@
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
-use duractor_journal::{EntityId, RequestId, Tenant};
+use duractor_journal::{RequestId, Tenant};
 use futures_util::{FutureExt, future::BoxFuture};
 
 use super::{Client, ClientAsk, ClientRef};
 use crate::{
     codec::{command::Command, declare::CommandLayout},
-    entity::{
-        command_set::check_known, effect::Handle, error::AskError, metadata::Metadata, txn::Part,
-    },
+    entity::{effect::Handle, error::AskError, metadata::Metadata, txn::Part},
     services::{
         batch::AskBatch,
         transaction::{ReplyKey, TransactionError, TransactionReplies, check_owner, remote::Plan},
@@ -35,8 +33,7 @@ impl Client {
     }
 
     pub(in crate::node) fn transaction_in(&self, tenant: Option<Tenant>) -> ClientTransaction {
-        let client = self.clone();
-        ClientTransaction { client, plan: Plan::default(), tenant, invalid_command: None }
+        ClientTransaction { client: self.clone(), plan: Plan::default(), tenant }
     }
 
     pub(super) fn run_plan(
@@ -77,8 +74,6 @@ pub struct ClientTransaction {
     plan: Plan,
     /// The tenant that all entities must belong to.
     tenant: Option<Tenant>,
-    /// The first command that failed to encode or that its entity does not accept.
-    invalid_command: Option<(EntityId, AskError)>,
 }
 
 impl ClientTransaction {
@@ -90,19 +85,8 @@ impl ClientTransaction {
         entity: &ClientRef<E>,
         command: C,
     ) -> ReplyKey<C> {
-        let entity = entity.id().clone();
-        match check_known::<E, C>().and_then(|()| command.encode().map_err(AskError::Codec)) {
-            Ok(payload) => {
-                let command = C::NAME.to_owned();
-                let version = C::VERSION;
-                self.plan.parts.push(Part { entity: entity.clone(), command, version, payload });
-                self.plan.layouts.push((E::KIND, CommandLayout::of::<C>()));
-            }
-            Err(error) => {
-                self.invalid_command.get_or_insert((entity.clone(), error));
-            }
-        }
-        ReplyKey::new(entity)
+        self.plan.layouts.push((E::KIND, CommandLayout::of::<C>()));
+        self.plan.ask::<E, C>(entity.id(), &command)
     }
 
     /// Makes the transaction safe to retry, like
@@ -142,7 +126,7 @@ impl ClientTransaction {
     /// The same as for [`Transaction::run`](crate::Transaction::run). If the driver is lost and the
     /// transaction has no request id, the error is [`TransactionError::OutcomeUnknown`].
     pub async fn run(self) -> Result<TransactionReplies, TransactionError> {
-        if let Some((entity, error)) = self.invalid_command {
+        if let Some((entity, error)) = self.plan.invalid {
             return Err(TransactionError::Failed { entity, error });
         }
         if let Some(tenant) = &self.tenant {

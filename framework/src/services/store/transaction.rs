@@ -18,7 +18,7 @@ use super::{
     write::{PendingWrite, Prepared, StoreWrite, accepted},
 };
 use crate::{
-    entity::{metadata::Metadata, system_state::Call, txn::Part},
+    entity::metadata::Metadata,
     runtime::entity_ref::generate_request_id,
     services::transaction::{ReplyKey, TransactionError, check_owner, remote::Plan},
 };
@@ -99,8 +99,7 @@ impl StoreTransaction {
                 uploads.extend(upload.map(|upload| (entity.clone(), upload)));
                 stale.push(of.writing(&entity));
                 keys.push(ReplyKey::<WriteHead>::new(entity.clone()));
-                let Call { command, version, payload } = call;
-                plan.parts.push(Part { entity, command, version, payload });
+                plan.add(entity, Ok(call));
                 plan.layouts.push((of.kind, of.write));
             }
             let backend = &*scope.backend;

@@ -34,7 +34,7 @@ use crate::{
         command::{Command, decode_reply},
     },
     entity::{
-        command_set::check_known, effect::Handle, error::AskError, metadata::Metadata, txn::Part,
+        effect::Handle, error::AskError, metadata::Metadata, txn::Part,
         txn_coordinator::Coordinator,
     },
     runtime::{
@@ -130,8 +130,6 @@ const BACKOFF_MAX: Duration = Duration::from_millis(250);
 pub struct Transaction {
     shared: Arc<NodeContext>,
     plan: Plan,
-    /// The first command that failed to encode or that its entity does not accept.
-    invalid_command: Option<(EntityId, AskError)>,
     /// Whether all of the entities deduplicate requests.
     all_deduplicate: bool,
     /// The tenant to which all of the entities must belong, if any.
@@ -180,8 +178,7 @@ impl TransactionReplies {
 
 impl Transaction {
     pub(crate) fn new(shared: Arc<NodeContext>) -> Self {
-        let plan = Plan::default();
-        Self { shared, plan, invalid_command: None, all_deduplicate: true, tenant: None }
+        Self { shared, plan: Plan::default(), all_deduplicate: true, tenant: None }
     }
 
     /// Restricts the transaction to one tenant's entities.
@@ -197,17 +194,8 @@ impl Transaction {
         entity: &EntityRef<E>,
         command: C,
     ) -> ReplyKey<C> {
-        let known = check_known::<E, C>();
-        let encoded = known.and_then(|()| command.encode().map_err(AskError::Codec));
-        let payload = encoded.unwrap_or_else(|error| {
-            self.invalid_command.get_or_insert((entity.id().clone(), error));
-            Bytes::new()
-        });
         self.all_deduplicate &= entity.kind.settings().dedup_count > 0;
-        let command = C::NAME.to_owned();
-        let version = C::VERSION;
-        self.plan.parts.push(Part { entity: entity.id().clone(), command, version, payload });
-        ReplyKey { entity: entity.id().clone(), command: PhantomData }
+        self.plan.ask::<E, C>(entity.id(), &command)
     }
 
     /// Sets a request ID, which makes the transaction safe to retry.
@@ -365,7 +353,7 @@ impl Transaction {
     }
 
     fn check(&mut self) -> Result<(), TransactionError> {
-        if let Some((entity, error)) = self.invalid_command.take() {
+        if let Some((entity, error)) = self.plan.invalid.take() {
             return Err(TransactionError::Failed { entity, error });
         }
         let invalid = |reason: String| Err(TransactionError::Invalid { reason });

@@ -19,7 +19,12 @@ use crate::{
         declare::CommandLayout,
     },
     entity::{
-        erased_effect::Options, error::AskError, metadata::Metadata, system_state::is_reserved,
+        command_set::check_known,
+        effect::Handle,
+        erased_effect::Options,
+        error::AskError,
+        metadata::Metadata,
+        system_state::{Call, is_reserved},
         txn::Part,
     },
     net::framing::Rejection,
@@ -41,14 +46,14 @@ pub(crate) struct Plan {
     /// Whether retries are disabled.
     pub(crate) once: bool,
     pub(crate) metadata: Metadata,
+    /// The first command that failed to encode or that its entity does not accept.
+    pub(crate) invalid: Option<(EntityId, AskError)>,
 }
 
 impl Default for Plan {
     fn default() -> Self {
-        let parts = Vec::new();
-        let layouts = Vec::new();
-        let metadata = Metadata::new();
-        Self { parts, layouts, request_id: None, timeout: TIMEOUT, once: false, metadata }
+        let (parts, layouts, request_id, metadata, invalid) = Default::default();
+        Self { parts, layouts, request_id, timeout: TIMEOUT, once: false, metadata, invalid }
     }
 }
 
@@ -80,21 +85,36 @@ impl<C> ReplyKey<C> {
 }
 
 impl Plan {
+    /// Encodes and adds a command for an entity of kind `E`.
+    pub(crate) fn ask<E: Handle<C>, C: Command>(&mut self, to: &EntityId, ask: &C) -> ReplyKey<C> {
+        let call = check_known::<E, C>().and_then(|()| Call::of(ask).map_err(AskError::Codec));
+        self.add(to.clone(), call);
+        ReplyKey::new(to.clone())
+    }
+
+    /// Adds an encoded command, or records why it is invalid.
+    pub(crate) fn add(&mut self, entity: EntityId, call: Result<Call, AskError>) {
+        match call {
+            Ok(Call { command, version, payload }) => {
+                self.parts.push(Part { entity, command, version, payload });
+            }
+            Err(error) => _ = self.invalid.get_or_insert((entity, error)),
+        }
+    }
+
     /// Drives the transaction on this node. It may address only the application's entities.
     pub(crate) async fn run(
-        self,
+        mut self,
         shared: Arc<NodeContext>,
     ) -> Result<TransactionReplies, TransactionError> {
         let is_system = |it: &&Part| is_reserved(it.entity.kind()) || is_reserved(&it.command);
-        let invalid_command =
-            self.parts.iter().find(is_system).map(|Part { entity, command, .. }| {
-                (entity.clone(), AskError::unknown_command(entity.kind(), command))
-            });
+        self.invalid = self.parts.iter().find(is_system).map(|Part { entity, command, .. }| {
+            (entity.clone(), AskError::unknown_command(entity.kind(), command))
+        });
         let all_deduplicate = self.parts.iter().all(|part| {
             shared.registry(part.entity.kind()).is_some_and(|it| it.settings().dedup_count > 0)
         });
-        let plan = self;
-        Transaction { shared, plan, invalid_command, all_deduplicate, tenant: None }.run().await
+        Transaction { shared, plan: self, all_deduplicate, tenant: None }.run().await
     }
 
     /// Has a node drive the transaction. `closed` returns an error once the client has shut down.
@@ -174,7 +194,7 @@ pub(crate) fn inbound(shared: Arc<NodeContext>, inbound: InboundCommand) {
             Transact::decode(version, &payload).map_err(AskError::Codec)?;
         let timeout = Duration::from_millis(timeout_ms);
         let metadata = options.metadata;
-        let plan = Plan { parts, layouts: Vec::new(), request_id, timeout, once, metadata };
+        let plan = Plan { parts, request_id, timeout, once, metadata, ..Plan::default() };
         let verdict = match plan.run(shared).await {
             Ok(done) => Verdict::Committed(done.replies),
             Err(TransactionError::Vetoed(Veto { entity, reply })) => Verdict::Vetoed(entity, reply),
