@@ -35,7 +35,7 @@ use crate::{
         event_sourced::EventSourced, metadata::Metadata, trace::Tracer,
     },
     net::link::Certificates,
-    runtime::entity_ref::{generate_request_id, send_in_background},
+    runtime::entity_ref::{ask_options, generate_request_id, send_in_background},
     services::{
         query::keys::{Keys, REQUEST_TIMEOUT, Search},
         schemas::client::ClientShapes,
@@ -322,61 +322,10 @@ pub struct ClientAsk<E: EventSourced, C: Command> {
 }
 
 impl<E: Handle<C>, C: Command> ClientAsk<E, C> {
-    /// Makes the command safe to retry, like [`Ask::request_id`](crate::Ask::request_id).
-    ///
-    /// The client then retries by itself until the timeout, even if a node was lost before it
-    /// replied. The client does not know the entity kind's settings: if
-    /// [`dedup_count`](crate::EntitySettings::dedup_count) is 0, do not set an id, because a retry
-    /// would be executed again.
-    pub fn request_id(mut self, id: RequestId) -> Self {
-        self.options.request_id = Some(id);
-        self
-    }
+    ask_options!();
 
-    /// Sets a generated [`request_id`](Self::request_id), like
-    /// [`Ask::with_generated_request_id`](crate::Ask::with_generated_request_id). The command takes
-    /// effect once, however often it is retried within its timeout.
-    pub fn with_generated_request_id(mut self) -> Self {
-        self.options.request_id = generate_request_id(&*self.entity.client.inner.env.entropy);
-        self
-    }
-
-    /// The former name of [`with_generated_request_id`](Self::with_generated_request_id).
-    #[deprecated(note = "renamed to `with_generated_request_id`")]
-    pub fn once(self) -> Self {
-        self.with_generated_request_id()
-    }
-
-    /// Sets how long to wait for the reply. Defaults to 5 seconds.
-    pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = timeout;
-        self
-    }
-
-    /// Attaches metadata to the command. See [`Ask::metadata`](crate::Ask::metadata).
-    pub fn metadata(mut self, metadata: Metadata) -> Self {
-        self.options.metadata = metadata;
-        self
-    }
-
-    /// Sets when the reply is sent. See [`Ask::ack`](crate::Ask::ack).
-    pub fn ack(mut self, ack: Ack) -> Self {
-        self.options.ack = ack;
-        self
-    }
-
-    /// Allows a read to rely on the leader's lease. See
-    /// [`Ask::lease_read`](crate::Ask::lease_read).
-    pub fn lease_read(mut self) -> Self {
-        self.options.lease_read = true;
-        self
-    }
-
-    /// Executes the command only if the entity is at this revision. See
-    /// [`Ask::expected_revision`](crate::Ask::expected_revision).
-    pub fn expected_revision(mut self, revision: Seq) -> Self {
-        self.options.expected_revision = Some(revision);
-        self
+    fn env(&self) -> &Env {
+        &self.entity.client.inner.env
     }
 }
 

@@ -3,7 +3,7 @@
 use std::{any::TypeId, future::IntoFuture, marker::PhantomData, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use duractor_journal::{Ack, EntityId, NodeId, RequestId, Seq, Tenant, env::Entropy};
+use duractor_journal::{Ack, EntityId, Env, NodeId, RequestId, Seq, Tenant, env::Entropy};
 use futures_util::{FutureExt, future::BoxFuture};
 use tokio::{
     sync::oneshot,
@@ -374,82 +374,106 @@ pub struct Ask<E: EventSourced, C: Command> {
     options: Options,
 }
 
+/// Defines the options of both [`Ask`] and a client's ask. The type needs the fields `timeout` and
+/// `options`, and the method `env`.
+macro_rules! ask_options {
+    () => {
+        /// Sets an idempotency key that makes the command safe to retry. A retry with the same
+        /// request id receives the original reply and changes nothing, even across restarts.
+        ///
+        /// Only commands that wrote events are remembered durably. A command that wrote none but
+        /// had side effects or timers is remembered until its entity is removed from memory, for
+        /// example when the shard moves. A command that only replied is handled again.
+        ///
+        /// If the kind's [`dedup_count`](crate::EntitySettings::dedup_count) is 0, nothing is
+        /// remembered, and an attempt that may have taken effect is not retried. A client does not
+        /// know that setting, so do not set an id there for such a kind: a retry would be executed
+        /// again.
+        pub fn request_id(mut self, id: RequestId) -> Self {
+            self.options.request_id = Some(id);
+            self
+        }
+
+        /// Sets a generated [`request_id`](Self::request_id), which enables automatic retries.
+        ///
+        /// In a cluster, an attempt lost with a node or a link is retried until the
+        /// [`timeout`](Self::timeout) expires, and the command takes effect once. To retry safely
+        /// after the timeout, choose the id yourself instead.
+        pub fn with_generated_request_id(mut self) -> Self {
+            self.options.request_id = generate_request_id(&*self.env().entropy);
+            self
+        }
+
+        /// The former name of [`with_generated_request_id`](Self::with_generated_request_id).
+        #[deprecated(note = "renamed to `with_generated_request_id`")]
+        pub fn once(self) -> Self {
+            self.with_generated_request_id()
+        }
+
+        /// Sets how long to wait for the reply. Defaults to
+        /// [`EntitySettings::ask_timeout`](crate::EntitySettings::ask_timeout) on a node, and to 5
+        /// seconds on a client.
+        ///
+        /// A command that is still in the mailbox when the timeout expires is dropped.
+        pub fn timeout(mut self, timeout: Duration) -> Self {
+            self.timeout = timeout;
+            self
+        }
+
+        /// Attaches metadata, such as a correlation id or a trace context, and replaces any that
+        /// was attached before. The handler can read it, it is stored with the command's events,
+        /// and the command's deliveries inherit it.
+        ///
+        /// It does not identify the command: a duplicate request gets the original reply, whatever
+        /// its metadata. It is dropped if the entity runs on a node of a release without metadata.
+        pub fn metadata(mut self, metadata: Metadata) -> Self {
+            self.options.metadata = metadata;
+            self
+        }
+
+        /// Allows the shard's owner to serve a read on its lease alone, without waiting for the
+        /// journal to confirm that it still leads.
+        ///
+        /// The reply is up to date provided that clocks run at the same rate and the process was
+        /// not paused. Otherwise it can be stale by the length of the drift or pause. This option
+        /// has no effect on a single node or on commands that write.
+        pub fn lease_read(mut self) -> Self {
+            self.options.lease_read = true;
+            self
+        }
+
+        /// Sets when the reply is sent. Defaults to [`Ack::Quorum`]. It has no effect on a
+        /// standalone node.
+        ///
+        /// - [`Ack::Leader`] replies once the events are on the owner's disk. They are **lost** if
+        ///   the owner fails before it has replicated them. Only this reply is early: side effects,
+        ///   snapshots, reads and the replies to duplicate requests still wait for a quorum.
+        /// - [`Ack::All`] replies once every voter has the events on disk. While one is down, the
+        ///   command commits, but the caller receives [`AskError::Timeout`]. No other command
+        ///   waits.
+        ///
+        /// An owner that runs an older release treats `Leader` as `Quorum`, and is not sent a
+        /// command with `All`, which then fails with [`AskError::Unavailable`].
+        pub fn ack(mut self, ack: Ack) -> Self {
+            self.options.ack = ack;
+            self
+        }
+
+        /// Executes the command only if the entity is at this revision. Otherwise the command fails
+        /// with [`AskError::RevisionMismatch`].
+        pub fn expected_revision(mut self, revision: Seq) -> Self {
+            self.options.expected_revision = Some(revision);
+            self
+        }
+    };
+}
+pub(crate) use ask_options;
+
 impl<E: Handle<C>, C: Command> Ask<E, C> {
-    /// Sets an idempotency key that makes the command safe to retry. A retry with the same request
-    /// id receives the original reply and changes nothing, even across restarts.
-    ///
-    /// Only commands that wrote events are remembered durably. A command that wrote none but had
-    /// side effects or timers is remembered until its entity is removed from memory, for example
-    /// when the shard moves. A command that only replied is handled again.
-    ///
-    /// If the kind's [`dedup_count`](crate::EntitySettings::dedup_count) is 0, nothing is
-    /// remembered, and an attempt that may have taken effect is not retried.
-    pub fn request_id(mut self, id: RequestId) -> Self {
-        self.options.request_id = Some(id);
-        self
-    }
+    ask_options!();
 
-    /// Sets a generated [`request_id`](Self::request_id), which enables automatic retries.
-    ///
-    /// In a cluster, an attempt lost with a node or a link is retried until the
-    /// [`timeout`](Self::timeout) expires, and the command takes effect once. To retry safely after
-    /// the timeout, choose the id yourself instead.
-    pub fn with_generated_request_id(mut self) -> Self {
-        self.options.request_id = generate_request_id(&*self.entity.kind.shared.env.entropy);
-        self
-    }
-
-    /// The former name of [`with_generated_request_id`](Self::with_generated_request_id).
-    #[deprecated(note = "renamed to `with_generated_request_id`")]
-    pub fn once(self) -> Self {
-        self.with_generated_request_id()
-    }
-
-    /// Sets how long to wait for the reply. Defaults to
-    /// [`EntitySettings::ask_timeout`](crate::EntitySettings::ask_timeout).
-    ///
-    /// A command that is still in the mailbox when the timeout expires is dropped.
-    pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = timeout;
-        self
-    }
-
-    /// Attaches metadata, such as a correlation id or a trace context, and replaces any that was
-    /// attached before. The handler can read it, it is stored with the command's events, and the
-    /// command's deliveries inherit it.
-    ///
-    /// It does not identify the command: a duplicate request gets the original reply, whatever its
-    /// metadata. It is dropped if the entity runs on a node of a release without metadata.
-    pub fn metadata(mut self, metadata: Metadata) -> Self {
-        self.options.metadata = metadata;
-        self
-    }
-
-    /// Allows the shard's owner to serve a read on its lease alone, without waiting for the journal
-    /// to confirm that it still leads.
-    ///
-    /// The reply is up to date provided that clocks run at the same rate and the process was not
-    /// paused. Otherwise it can be stale by the length of the drift or pause. This option has no
-    /// effect on a single node or on commands that write.
-    pub fn lease_read(mut self) -> Self {
-        self.options.lease_read = true;
-        self
-    }
-
-    /// Sets when the reply is sent. Defaults to [`Ack::Quorum`]. It has no effect on a standalone
-    /// node.
-    ///
-    /// - [`Ack::Leader`] replies once the events are on the owner's disk. They are **lost** if the
-    ///   owner fails before it has replicated them. Only this reply is early: side effects,
-    ///   snapshots, reads and the replies to duplicate requests still wait for a quorum.
-    /// - [`Ack::All`] replies once every voter has the events on disk. While one is down, the
-    ///   command commits, but the caller receives [`AskError::Timeout`]. No other command waits.
-    ///
-    /// An owner that runs an older release treats `Leader` as `Quorum`, and is not sent a command
-    /// with `All`, which then fails with [`AskError::Unavailable`].
-    pub fn ack(mut self, ack: Ack) -> Self {
-        self.options.ack = ack;
-        self
+    fn env(&self) -> &Env {
+        &self.entity.kind.shared.env
     }
 
     /// Makes sure that the command's events are committed when its reply arrives.
@@ -470,13 +494,6 @@ impl<E: Handle<C>, C: Command> Ask<E, C> {
     /// see [`AskStale`].
     pub fn stale(self) -> AskStale<E, C> {
         AskStale { ask: self }
-    }
-
-    /// Executes the command only if the entity is at this revision. Otherwise the command fails
-    /// with [`AskError::RevisionMismatch`].
-    pub fn expected_revision(mut self, revision: Seq) -> Self {
-        self.options.expected_revision = Some(revision);
-        self
     }
 }
 
