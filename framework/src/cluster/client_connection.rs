@@ -21,7 +21,7 @@ use super::{
     model::error::ClusterError,
     protocol::{
         connect::Connect,
-        discovery::{Dialled, Discovery, Finder},
+        discovery::{Dialled, Discovery, Finder, lookup_delays},
         peer_filter::PeerFilter,
         wire::{Message, decode},
     },
@@ -240,7 +240,7 @@ async fn find(
     (config, env): (Config, Env),
     discoveries: Vec<Arc<dyn Discovery>>,
 ) {
-    let (mut pause, longest) = (config.discovery.retry_min_ms, config.discovery.retry_max_ms);
+    let mut next_delay = lookup_delays(&config);
     let mut dialled = Dialled::default();
     let mut finder = Finder::new(&discoveries);
     loop {
@@ -255,9 +255,7 @@ async fn find(
         let is_member = |address: &str| connection.members().values().any(|known| known == address);
         dialled.follow(found, &connection.gate, is_unreachable, is_member);
         drop(connection);
-        let jitter = env.entropy.next_u64() % (pause / 2 + 1);
-        sleep(Duration::from_millis(pause + jitter)).await;
-        pause = (pause * 2).min(longest);
+        sleep(next_delay(&env)).await;
     }
 }
 

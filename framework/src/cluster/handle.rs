@@ -38,7 +38,7 @@ use super::{
     },
     planner::balance::Rules,
     protocol::{
-        discovery::{Dialled, Discovery, Finder},
+        discovery::{Dialled, Discovery, Finder, lookup_delays},
         groups::Groups,
         wire::{Reply, Request},
     },
@@ -690,8 +690,7 @@ async fn disconnect_on_log_stop(shared: Arc<ClusterContext>) {
 
 /// Runs discovery for as long as the node runs, because the addresses behind a name can change.
 async fn find(shared: Arc<ClusterContext>, sources: Vec<Arc<dyn Discovery>>, mut dialled: Dialled) {
-    let discovery = &shared.config.discovery;
-    let (mut pause, longest) = (discovery.retry_min_ms, discovery.retry_max_ms);
+    let mut next_delay = lookup_delays(&shared.config);
     let mut finder = Finder::new(&sources);
     loop {
         let (mut found, errors) = finder.find().await;
@@ -712,8 +711,6 @@ async fn find(shared: Arc<ClusterContext>, sources: Vec<Arc<dyn Discovery>>, mut
             last.iter().map(|(_, known)| known).chain(now.values()).any(|known| known == address)
         };
         dialled.follow(found, &shared.gate, is_useless, is_member);
-        let jitter = shared.env.entropy.next_u64() % (pause / 2 + 1);
-        tokio::time::sleep(Duration::from_millis(pause + jitter)).await;
-        pause = (pause * 2).min(longest);
+        tokio::time::sleep(next_delay(&shared.env)).await;
     }
 }

@@ -14,15 +14,14 @@ use crate::{
     entity::error::{AskError, has_stopped},
     runtime::node_context::{AllKinds, NodeContext, OwnershipMessage},
     sharding::ownership::ShardOwnership,
-    support::task::AbortOnDrop,
+    support::task::{AbortOnDrop, Backoff},
 };
 
 /// How long node startup waits for a shard's initial ownership, and for a claim. After that,
 /// startup completes and claiming continues in the background.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(2);
-/// The initial delay between attempts to claim a shard. It doubles up to `RETRY_MAX`.
-const RETRY_MIN: Duration = Duration::from_millis(10);
-const RETRY_MAX: Duration = Duration::from_millis(500);
+/// The delays between attempts to claim a shard.
+const BACKOFF: Backoff = Backoff::from_millis(10, 500);
 /// How long the entities of a lost shard wait for the outcome of their writes. Callers then receive
 /// an unknown outcome.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(1);
@@ -87,7 +86,7 @@ impl OwnershipWatcher {
             }
             Ok(Err(error)) if !is_transient(&error) => Err(error),
             _ => {
-                self.claim(shard, term, RETRY_MIN);
+                self.claim(shard, term, BACKOFF.delay);
                 Ok(())
             }
         }
@@ -120,7 +119,7 @@ impl OwnershipWatcher {
                 // A later term may have been processed before this message. Leave its claim
                 // running.
                 if self.hold(shard).is_some_and(|hold| hold.is_claiming(term)) {
-                    self.claim(shard, term, RETRY_MIN);
+                    self.claim(shard, term, BACKOFF.delay);
                 }
             }
             OwnershipMessage::Handoff { number, shard, to, done } => {
@@ -282,7 +281,7 @@ async fn send_claim(shared: &NodeContext, shard: ShardId) -> Result<Term, Journa
 
 async fn claim(shared: &NodeContext, shard: ShardId, term: Term) {
     let Some(hold) = shared.shard(shard).map(|shard| &shard.hold) else { return };
-    let mut pause = RETRY_MIN;
+    let mut backoff = BACKOFF;
     if planted!(HostedEarly) && term.0 > 0 {
         hold.end_overlap(term);
         hold.claimed(term, term);
@@ -316,8 +315,7 @@ async fn claim(shared: &NodeContext, shard: ShardId, term: Term) {
                 tracing::debug!(shard = shard.0, term = term.0, %error, "failed to claim the shard; will retry")
             }
         }
-        sleep(pause).await;
-        pause = (pause * 2).min(RETRY_MAX);
+        sleep(backoff.advance()).await;
     }
 }
 

@@ -17,7 +17,6 @@ use std::{
         Arc, Mutex, Weak,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
-    time::Duration,
 };
 
 use duractor_journal::{EntityId, InvalidId, Position, ShardId, Tenant, Term, Timestamp};
@@ -48,14 +47,12 @@ use crate::{
     support::{
         listing::{Listed, Listing},
         locks::lock,
-        task::AbortOnDrop,
+        task::{AbortOnDrop, Backoff},
     },
 };
 
-/// The initial delay before a singleton that ended is restarted. It doubles up to `RESTART_MAX`,
-/// and is reset once a run has lasted that long.
-pub(crate) const RESTART_MIN: Duration = Duration::from_millis(100);
-pub(crate) const RESTART_MAX: Duration = Duration::from_secs(10);
+/// The delays before a singleton that ended is restarted. A run that lasts the maximum resets them.
+pub(crate) const RESTART: Backoff = Backoff::from_millis(100, 10_000);
 /// The number of low token bits that count runs; the rest hold the epoch. At most a few runs start
 /// per second, so no process lives long enough to start 2^32.
 const RUN_BITS: u32 = 32;
@@ -451,7 +448,7 @@ async fn supervise(
     run: Arc<Run>,
     listed: Listed<Arc<str>, SingletonRuns>,
 ) {
-    let mut wait = RESTART_MIN;
+    let mut backoff = RESTART;
     let Some(Shard { hold, runs, .. }) = shared.shard(template.shard) else { return };
     loop {
         let (epoch, running) = tokio::select! {
@@ -481,12 +478,12 @@ async fn supervise(
             Ended::Closing => return,
             Ended::Lost => {
                 tracing::info!(name, token, "singleton stopped because its shard was lost");
-                wait = RESTART_MIN;
+                backoff = RESTART;
                 continue;
             }
             Ended::Done if runs.is_ending() => {
                 tracing::info!(name, token, "singleton finished as requested");
-                wait = RESTART_MIN;
+                backoff = RESTART;
                 continue;
             }
             Ended::Done => tracing::info!(name, "singleton returned; restarting it"),
@@ -494,15 +491,14 @@ async fn supervise(
                 tracing::warn!(name, error, "singleton failed; restarting it");
             }
         }
-        if began.elapsed() >= RESTART_MAX {
-            wait = RESTART_MIN;
+        if began.elapsed() >= backoff.max {
+            backoff = RESTART;
         }
         tokio::select! {
             biased;
             () = shared.closing() => return,
-            () = sleep(wait) => {}
+            () = sleep(backoff.advance()) => {}
         }
-        wait = (wait * 2).min(RESTART_MAX);
     }
 }
 

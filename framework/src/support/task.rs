@@ -1,5 +1,5 @@
-//! Task helpers: abort-on-drop handles, throttled background work, deadlines and waiting for a
-//! condition.
+//! Task helpers: abort-on-drop handles, throttled background work, deadlines, backoff and waiting
+//! for a condition.
 
 use std::time::Duration;
 
@@ -29,6 +29,25 @@ pub(crate) fn deadline(limit: Duration) -> Instant {
 /// Like [`deadline`], for a caller that has already read the clock.
 pub(crate) fn deadline_from(now: Instant, limit: Duration) -> Instant {
     now + limit.min(MAX_TIMEOUT)
+}
+
+/// Exponential backoff: a delay that doubles up to a maximum.
+#[derive(Debug)]
+pub(crate) struct Backoff {
+    pub(crate) delay: Duration,
+    pub(crate) max: Duration,
+}
+
+impl Backoff {
+    pub(crate) const fn from_millis(first: u64, max: u64) -> Self {
+        Self { delay: Duration::from_millis(first), max: Duration::from_millis(max) }
+    }
+
+    /// Returns the current delay, and doubles it for the next call.
+    pub(crate) fn advance(&mut self) -> Duration {
+        let doubled = (self.delay * 2).min(self.max);
+        std::mem::replace(&mut self.delay, doubled)
+    }
 }
 
 /// Spawns a boxed future. Boxing keeps Tokio's task code from being compiled for each future type.

@@ -1,14 +1,15 @@
 //! Node discovery, from a fixed list or a DNS name.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use duractor_journal::Transport;
+use duractor_journal::{Env, Transport};
 use futures_util::future::{BoxFuture, join_all};
 
 use super::peer_filter::PeerFilter;
 use crate::{
     config::Config,
     net::lookup::{Lookup, limited},
+    support::task::Backoff,
 };
 
 /// An error from a discovery source. The lookup is retried later.
@@ -182,6 +183,16 @@ impl Finder {
     fn known(&self) -> Discovered {
         let found = self.0.iter().filter_map(Lookup::last).flatten().cloned().collect();
         (found, self.0.iter().filter_map(Lookup::error).cloned().collect())
+    }
+}
+
+/// Returns a function that gives the delay before the next lookup, with up to 50% of jitter.
+pub(crate) fn lookup_delays(config: &Config) -> impl FnMut(&Env) -> Duration + use<> {
+    let discovery = &config.discovery;
+    let mut backoff = Backoff::from_millis(discovery.retry_min_ms, discovery.retry_max_ms);
+    move |env| {
+        let delay = backoff.advance().as_millis() as u64;
+        Duration::from_millis(delay + env.entropy.next_u64() % (delay / 2 + 1))
     }
 }
 

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::{
     census::{self, FIRST_FOUNDER, Obstacle},
     connect::Connect,
-    discovery::{Discovered, Discovery, Finder},
+    discovery::{Discovered, Discovery, Finder, lookup_delays},
     rpc::RpcClient,
     wire::{Intent, Message, Reply, Request, decode},
 };
@@ -233,8 +233,7 @@ impl Joiner {
         let limit_ms = timing.join_timeout_ms;
         // This node's previous process can count as up until its exit is detected.
         let still_up_timeout = Duration::from_millis(5 * timing.peer_timeout_ms);
-        let discovery = &self.config.discovery;
-        let (mut pause, longest) = (discovery.retry_min_ms, discovery.retry_max_ms);
+        let mut next_delay = lookup_delays(&self.config);
         let began = Instant::now();
         let mut discover_at = began;
         let mut still_up_since = None;
@@ -252,9 +251,7 @@ impl Joiner {
                 let discovered = self.finder.find().await;
                 search_error = discovered.1.first().map(ToString::to_string);
                 self.dial(discovered);
-                let jitter = self.env.entropy.next_u64() % (pause / 2 + 1);
-                discover_at = Instant::now() + Duration::from_millis(pause + jitter);
-                pause = (pause * 2).min(longest);
+                discover_at = Instant::now() + next_delay(&self.env);
             }
             for peer in self.members() {
                 // This precedes the request, so a node that says it is empty cannot be admitted yet.

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use super::work::{Backoff, RETRY_MIN};
+use super::work::{BACKOFF, back_off};
 use crate::{
     entity::{
         context::Context,
@@ -22,7 +22,7 @@ use crate::{
 /// Moves one of the entity's repeating reminders that is ahead of the clock, retrying until that is
 /// committed.
 pub(super) async fn realign(mailbox: Arc<Mailbox>) -> WorkOutcome {
-    let mut backoff = Backoff(RETRY_MIN);
+    let mut backoff = BACKOFF;
     loop {
         let command = Realign { shared: mailbox.kind.shared.clone(), event: None };
         let result = async { offer(&mailbox.kind, &mailbox.id, command, None)?.await }.await;
@@ -31,7 +31,7 @@ pub(super) async fn realign(mailbox: Arc<Mailbox>) -> WorkOutcome {
             return WorkOutcome::Ended;
         }
         tracing::debug!(entity = %mailbox.id, %error, "failed to move a reminder; retrying");
-        backoff.wait(Some(&mailbox.backing_off)).await;
+        back_off(backoff.advance(), Some(&mailbox.backing_off)).await;
     }
 }
 

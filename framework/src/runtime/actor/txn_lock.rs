@@ -27,15 +27,14 @@ use crate::{
     },
     support::{
         listing::Listed,
-        task::{AbortOnDrop, spawn},
+        task::{AbortOnDrop, Backoff, spawn},
     },
 };
 
 /// The time limit for one query for the decision.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
-/// The initial delay between queries. It doubles up to the maximum below.
-const WAIT_MIN: Duration = Duration::from_millis(50);
-const WAIT_MAX: Duration = Duration::from_secs(2);
+/// The delays between queries.
+const BACKOFF: Backoff = Backoff::from_millis(50, 2_000);
 
 /// The task that queries the decision on a prepared transaction.
 pub(super) struct DecisionWatcher {
@@ -118,7 +117,7 @@ async fn ask(mailbox: Arc<Mailbox>, undecided: Undecided) {
     sleep(timeout).await;
     let shared = mailbox.kind.shared.clone();
     let resolve = Resolve { attempt: tx.attempt, entity: mailbox.id.clone(), number };
-    let mut wait = WAIT_MIN;
+    let mut backoff = BACKOFF;
     loop {
         mailbox.reject_expired();
         let reply = match coordinator(&tx.id) {
@@ -136,9 +135,9 @@ async fn ask(mailbox: Arc<Mailbox>, undecided: Undecided) {
                 tracing::debug!(entity = %mailbox.id, id = tx.id, %error, "query for the transaction's decision failed; retrying");
             }
         }
+        let wait = backoff.advance();
         let random = shared.env.entropy.next_u64() % (wait.as_millis() as u64 + 1);
         sleep(wait + Duration::from_millis(random)).await;
-        wait = (wait * 2).min(WAIT_MAX);
     }
 }
 

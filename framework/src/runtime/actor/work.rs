@@ -36,12 +36,11 @@ use crate::{
         mailbox::{Mailbox, WorkOutcome},
         system_commands::note,
     },
-    support::task::deadline,
+    support::task::{Backoff, deadline},
 };
 
-/// The initial retry delay. It doubles up to the maximum below.
-pub(crate) const RETRY_MIN: Duration = Duration::from_millis(50);
-const RETRY_MAX: Duration = Duration::from_secs(10);
+/// The delays between attempts.
+pub(crate) const BACKOFF: Backoff = Backoff::from_millis(50, 10_000);
 /// The time limit for one delivery attempt, even if the ask timeout is longer, because the attempt
 /// holds a concurrency permit.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -71,20 +70,13 @@ pub(crate) struct CallWork {
     pub(crate) has_begun: Arc<AtomicBool>,
 }
 
-/// Exponential backoff between attempts.
-pub(crate) struct Backoff(pub(crate) Duration);
-
 /// An entity may be passivated while its work backs off for at least this long.
 const PASSIVATION_THRESHOLD: Duration = Duration::from_secs(1);
 
-impl Backoff {
-    /// Sleeps and doubles the delay. If `resting` is given, the entity may be passivated during a
-    /// long delay.
-    pub(crate) async fn wait(&mut self, resting: Option<&AtomicUsize>) {
-        let _guard = resting.filter(|_| self.0 >= PASSIVATION_THRESHOLD).map(BackoffGuard::begin);
-        sleep(self.0).await;
-        self.0 = (self.0 * 2).min(RETRY_MAX);
-    }
+/// Sleeps before a retry. If `resting` is given, the entity may be passivated during a long delay.
+pub(super) async fn back_off(delay: Duration, resting: Option<&AtomicUsize>) {
+    let _guard = resting.filter(|_| delay >= PASSIVATION_THRESHOLD).map(BackoffGuard::begin);
+    sleep(delay).await;
 }
 
 /// A guard that counts a work item as backing off.
@@ -152,7 +144,7 @@ pub(super) async fn deliver(
     }
     let settings = mailbox.kind.settings();
     let mut rejected = 0;
-    let mut backoff = Backoff(RETRY_MIN);
+    let mut backoff = BACKOFF;
     let mut is_first = true;
     let outcome = loop {
         let origin = Origin::Delivery {
@@ -199,7 +191,7 @@ pub(super) async fn deliver(
         tracing::warn!(%entity, %to, command, number, %error, "delivery failed; retrying");
         // The rejection count exists only in memory, so the entity must not be passivated once it
         // is nonzero.
-        backoff.wait((rejected == 0).then_some(&mailbox.backing_off)).await;
+        back_off(backoff.advance(), (rejected == 0).then_some(&mailbox.backing_off)).await;
     };
     record(&mailbox, number, &pending, outcome, metadata).await
 }
@@ -259,7 +251,7 @@ async fn handle(
         return abandon(mailbox, origin, "the handler fails on every attempt").await;
     }
     let mut rejected = 0;
-    let mut backoff = Backoff(RETRY_MIN);
+    let mut backoff = BACKOFF;
     while let Err(error) = offer(mailbox, &origin, &call, &metadata).await {
         if mailbox.kind.shared.closed_error().is_some() {
             return WorkOutcome::Ended;
@@ -280,7 +272,7 @@ async fn handle(
                                                   failed; retrying");
         // The reply in a delivery outcome may exist only in memory.
         let may_passivate = rejected == 0 && matches!(origin, Origin::Reminder { .. });
-        backoff.wait(may_passivate.then_some(&mailbox.backing_off)).await;
+        back_off(backoff.advance(), may_passivate.then_some(&mailbox.backing_off)).await;
     }
     WorkOutcome::Ended
 }
@@ -322,7 +314,7 @@ async fn abandon(mailbox: &Arc<Mailbox>, origin: Origin, reason: &str) -> WorkOu
 
 /// Records that a work item is complete.
 pub(crate) async fn record_completion(mailbox: &Arc<Mailbox>, origin: Origin) -> WorkOutcome {
-    let mut backoff = Backoff(RETRY_MIN);
+    let mut backoff = BACKOFF;
     loop {
         let (result_tx, result_rx) = oneshot::channel();
         let envelope: BoxEnvelope = note(origin.clone(), result_tx);
@@ -338,7 +330,7 @@ pub(crate) async fn record_completion(mailbox: &Arc<Mailbox>, origin: Origin) ->
                                                             background work; retrying")
             }
         }
-        backoff.wait(None).await;
+        sleep(backoff.advance()).await;
     }
 }
 

@@ -19,8 +19,7 @@ use crate::{
     net::framing::short,
     runtime::{
         actor::work::{
-            Backoff, CallWork, RETRY_MIN, is_rejection, may_begin, offer, record_completion,
-            work_key,
+            BACKOFF, CallWork, is_rejection, may_begin, offer, record_completion, work_key,
         },
         mailbox::WorkOutcome,
     },
@@ -109,7 +108,7 @@ async fn report(work: &CallWork, result: RawResult) -> Result<(), String> {
         return Ok(());
     }
     let command = finished(&call.input, &result).map_err(short)?;
-    let mut backoff = Backoff(RETRY_MIN);
+    let mut backoff = BACKOFF;
     while let Err(error) = offer(mailbox, &ending(work), &command, &Metadata::new()).await {
         if mailbox.kind.shared.closed_error().is_some() {
             break;
@@ -117,7 +116,7 @@ async fn report(work: &CallWork, result: RawResult) -> Result<(), String> {
         if is_rejection(&error) {
             return Err(short(format!("the entity cannot handle the result: {error}")));
         }
-        backoff.wait(None).await;
+        tokio::time::sleep(backoff.advance()).await;
     }
     Ok(())
 }

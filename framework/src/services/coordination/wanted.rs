@@ -13,7 +13,7 @@ use super::{
     session::{ATTEMPT_TIMEOUT, Inner, RETRY_DELAY},
     side::{MAX_TICKETS, SessionLease},
 };
-use crate::entity::error::AskError;
+use crate::{entity::error::AskError, support::task::Backoff};
 
 /// A function that releases a ticket at its entity.
 pub(super) type ReleaseFn =
@@ -148,16 +148,14 @@ impl PendingRelease {
     /// Retries the release until the entity has received it or any lease must have expired.
     async fn retry(self, release: Release, give_back: ReleaseFn) {
         let until = Instant::now() + self.session.ttl * 2;
-        let mut pause = RETRY_DELAY;
+        // There may be thousands of tickets, and the entity may reject them all.
+        let mut backoff = Backoff { delay: RETRY_DELAY, max: ATTEMPT_TIMEOUT };
         while Instant::now() < until {
             match give_back(release.clone(), ATTEMPT_TIMEOUT).await {
                 Ok(_) | Err(AskError::ShuttingDown | AskError::NodeFailed { .. }) => return,
                 Err(error) => tracing::debug!(%error, "ticket release failed; retrying"),
             }
-            sleep(pause).await;
-            // Back off exponentially: there may be thousands of tickets, and the entity may reject
-            // them all.
-            pause = ATTEMPT_TIMEOUT.min(pause * 2);
+            sleep(backoff.advance()).await;
         }
     }
 }

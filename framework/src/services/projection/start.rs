@@ -22,9 +22,7 @@ use crate::{
     runtime::{error::NodeError, kind::Retention, node_context::NodeContext},
     services::{
         query::progress::cursor_of,
-        singleton::{
-            BusyGuard, RESTART_MAX, RESTART_MIN, Singleton, SingletonSpec, erased, supervise_all,
-        },
+        singleton::{BusyGuard, RESTART, Singleton, SingletonSpec, erased, supervise_all},
     },
     support::task::{AbortOnDrop, spawn},
 };
@@ -153,20 +151,19 @@ pub(crate) fn start(
 async fn supervise_local(shared: Arc<NodeContext>, team: Arc<Team>, shard: ShardId) {
     let name: Arc<str> = format!("{}@{}", team.plan.worker_name(), shard.0).into();
     let template = Singleton::local(&shared, name.clone(), shard.0.into(), shard);
-    let mut wait = RESTART_MIN;
+    let mut backoff = RESTART;
     loop {
         let began = Instant::now();
         let ran = worker::run(team.clone(), template.next_run()).await;
         let (Err(error), None) = (ran, shared.closed_error()) else { return };
         tracing::warn!(name = &*name, %error, "projection worker failed; restarting it");
-        if began.elapsed() >= RESTART_MAX {
-            wait = RESTART_MIN;
+        if began.elapsed() >= backoff.max {
+            backoff = RESTART;
         }
         tokio::select! {
             biased;
             () = shared.closing() => return,
-            () = sleep(wait) => {}
+            () = sleep(backoff.advance()) => {}
         }
-        wait = (wait * 2).min(RESTART_MAX);
     }
 }

@@ -14,6 +14,7 @@ use crate::{
     entity::erased_effect::{BoxError, panic_text},
     runtime::error::NodeError,
     services::singleton::{Run, Singleton, SingletonSpec, erased},
+    support::task::Backoff,
 };
 
 /// The maximum interval between checks of the wall clock, which may have been adjusted.
@@ -21,9 +22,8 @@ const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How late an awaited occurrence may be without counting as missed. Timers fire late, and a clock
 /// adjustment is noticed only at the next check.
 const MAX_TIMER_LATENESS: Duration = Duration::from_secs(10);
-/// The initial delay before a failed occurrence is retried. It doubles up to the maximum below.
-const RETRY_MIN: Duration = Duration::from_millis(100);
-const RETRY_MAX: Duration = Duration::from_secs(5);
+/// The delays before a failed occurrence is retried.
+const BACKOFF: Backoff = Backoff::from_millis(100, 5_000);
 
 /// A running occurrence of a schedule. See
 /// [`NodeBuilder::scheduled`](crate::NodeBuilder::scheduled).
@@ -129,7 +129,7 @@ impl ScheduleRunner {
                         Err(error) => {
                             tracing::warn!(name, at = at.0, error, "a scheduled occurrence failed");
                             self.failures += 1;
-                            RETRY_MAX.min(RETRY_MIN * (1 << (self.failures - 1).min(7)))
+                            BACKOFF.max.min(BACKOFF.delay * (1 << (self.failures - 1).min(7)))
                         }
                     }
                 }
@@ -197,7 +197,7 @@ impl ScheduleRunner {
     /// Records that an occurrence is complete, retrying for as long as necessary, for example while
     /// the disk is full. An occurrence that is not recorded would run again.
     async fn done(&self, at: Timestamp) -> Result<Record, BoxError> {
-        let mut pause = RETRY_MIN;
+        let mut backoff = BACKOFF;
         loop {
             let error = match self.advance(Step::Done(at)).await {
                 Ok(record) => return Ok(record),
@@ -217,9 +217,8 @@ impl ScheduleRunner {
             tokio::select! {
                 biased;
                 () = self.singleton.closing() => return Err(error),
-                () = sleep(pause) => {}
+                () = sleep(backoff.advance()) => {}
             }
-            pause = (pause * 2).min(RETRY_MAX);
         }
     }
 

@@ -22,16 +22,15 @@ use crate::{
     },
     entity::{error::AskError, system_state::is_reserved},
     runtime::{dispatch, error::NodeError, node_context::NodeContext},
-    support::task::{AbortOnDrop, deadline},
+    support::task::{AbortOnDrop, Backoff, deadline},
 };
 
 /// How long each step waits for other nodes. The node then starts, and continues in the background.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long each step waits on a node that needs no other.
 const LOCAL_TIMEOUT: Duration = Duration::from_secs(30);
-/// The initial delay between attempts to record shapes. It doubles up to `RETRY_MAX`.
-const RETRY_MIN: Duration = Duration::from_millis(20);
-const RETRY_MAX: Duration = Duration::from_secs(5);
+/// The delays between attempts to record shapes.
+const BACKOFF: Backoff = Backoff::from_millis(20, 5_000);
 
 /// The shapes of the running release.
 pub(crate) struct Release {
@@ -205,20 +204,19 @@ impl Recorder {
     }
 
     async fn record_with_retries(&mut self) -> Result<(), NodeError> {
-        let mut pause = RETRY_MIN;
+        let mut retry = BACKOFF;
         loop {
             match self.record(true).await {
                 Ok(()) => return Ok(()),
                 Err(Failure::Conflict(error)) => return Err(error),
                 // The owner runs a release from before shapes were recorded.
-                Err(Failure::Transient(AskError::UnknownCommand { .. })) => pause = RETRY_MAX,
-                Err(Failure::Transient(error)) if pause == RETRY_MAX => {
+                Err(Failure::Transient(AskError::UnknownCommand { .. })) => retry.delay = retry.max,
+                Err(Failure::Transient(error)) if retry.delay == retry.max => {
                     tracing::warn!(%error, "cannot record the shapes of this release; will retry");
                 }
                 Err(Failure::Transient(_)) => {}
             }
-            sleep(pause).await;
-            pause = (pause * 2).min(RETRY_MAX);
+            sleep(retry.advance()).await;
         }
     }
 
@@ -226,7 +224,7 @@ impl Recorder {
         let shared = self.shared.clone();
         let entity = store::entity(shared.map.initial()).map_err(AskError::from)?;
         while !self.is_recorded {
-            let tries = (true, deadline(RETRY_MAX));
+            let tries = (true, deadline(BACKOFF.max));
             // A stale read is harmless, because the append then fails.
             let events: Vec<Bytes> = match via_owner && !shared.journal.has_replica(SHARD) {
                 true => dispatch::ask(&shared, &entity, &Read {}, tries).await?,

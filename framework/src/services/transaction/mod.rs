@@ -44,7 +44,7 @@ use crate::{
         service::{Declarations, Service},
     },
     sharding::router::ClientAccess,
-    support::task::deadline,
+    support::task::{Backoff, deadline},
 };
 
 /// Default transaction timeout.
@@ -54,9 +54,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// Prepared entities serve no other commands meanwhile. If the driver of a cross-shard transaction
 /// dies, they wait this long before querying the coordinator.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Average initial backoff after a conflict. It doubles with each retry, up to `BACKOFF_MAX`.
-const BACKOFF_MIN: Duration = Duration::from_millis(4);
-const BACKOFF_MAX: Duration = Duration::from_millis(250);
+/// The average delays after a conflict.
+const BACKOFF: Backoff = Backoff::from_millis(4, 250);
 
 /// A set of commands on several entities that are executed atomically. Created by
 /// [`Node::transaction`](crate::Node::transaction).
@@ -286,7 +285,7 @@ impl Transaction {
         let shared = self.shared;
         let parts = Arc::<[Part]>::from(self.plan.parts);
         let id = self.plan.request_id.map(|id| transaction_key(&id, &parts));
-        let mut wait = BACKOFF_MIN;
+        let mut backoff = BACKOFF;
         let mut unknown = false;
         loop {
             let map = shared.map.get();
@@ -329,6 +328,7 @@ impl Transaction {
                 Err(_) => return Err(lost(&parts)),
             };
             unknown |= error.commit_status() == CommitStatus::Unknown;
+            let wait = backoff.advance();
             // Wait at least half of `wait`, with jitter so that conflicting transactions do not
             // collide again.
             let random = shared.env.entropy.next_u64() % (wait.as_micros() as u64 + 1);
@@ -348,7 +348,6 @@ impl Transaction {
                 });
             }
             sleep(pause).await;
-            wait = (wait * 2).min(BACKOFF_MAX);
         }
     }
 

@@ -4,13 +4,11 @@ use std::time::Duration;
 
 use duractor_journal::{CommitStatus, Member, ShardId};
 
-use crate::entity::error::AskError;
+use crate::{entity::error::AskError, support::task::Backoff};
 
-/// The initial delay between attempts that were not redirected. It doubles up to the maximum below.
-/// A newly elected leader accepts commands within a few milliseconds, and an unplanned failover
-/// takes about a second.
-const WAIT_MIN: Duration = Duration::from_millis(1);
-const WAIT_MAX: Duration = Duration::from_millis(100);
+/// The delays between attempts that were not redirected. A newly elected leader accepts commands
+/// within a few milliseconds, and an unplanned failover takes about a second.
+const BACKOFF: Backoff = Backoff::from_millis(1, 100);
 /// The maximum number of consecutive redirects that are followed without a delay.
 const MAX_REDIRECTS: u32 = 4;
 
@@ -23,7 +21,7 @@ pub(crate) struct RetryState {
     /// Whether an earlier attempt may have taken effect.
     pub(super) unknown: bool,
     redirects: u32,
-    wait: Duration,
+    backoff: Backoff,
 }
 
 /// What to do after a failed attempt.
@@ -39,7 +37,7 @@ impl RetryState {
     /// Creates the state before the first attempt. `repeatable` means that a retry is safe even if
     /// an earlier attempt took effect.
     pub(crate) fn new(shard: ShardId, repeatable: bool) -> Self {
-        Self { shard, repeatable, unknown: false, redirects: 0, wait: WAIT_MIN }
+        Self { shard, repeatable, unknown: false, redirects: 0, backoff: BACKOFF }
     }
 
     /// Records that the attempt at `tried` failed with this error, and returns what to do next.
@@ -65,9 +63,7 @@ impl RetryState {
             return Next::Again { at: redirect, after: Duration::ZERO };
         }
         self.redirects = 0;
-        let after = self.wait;
-        self.wait = (after * 2).min(WAIT_MAX);
-        Next::Again { at: redirect, after }
+        Next::Again { at: redirect, after: self.backoff.advance() }
     }
 
     /// Returns the final error for the caller, which reports an unknown outcome if an earlier
@@ -119,7 +115,7 @@ mod tests {
             assert_eq!(redirect(TWO, ONE), (Some(ONE), Duration::ZERO));
         }
         // Two nodes that redirect to each other trigger a backoff.
-        assert_eq!(redirect(ONE, TWO), (Some(TWO), WAIT_MIN));
+        assert_eq!(redirect(ONE, TWO), (Some(TWO), BACKOFF.delay));
     }
 
     #[test]
@@ -127,11 +123,11 @@ mod tests {
         let mut retry_state = RetryState::new(SHARD, false);
         let waits: Vec<_> =
             (0..9).map(|_| again(retry_state.failed(None, not_owner(None))).1).collect();
-        assert_eq!(waits[0], WAIT_MIN);
+        assert_eq!(waits[0], BACKOFF.delay);
         assert!(waits.windows(2).all(|pair| pair[0] <= pair[1]));
-        assert_eq!(waits[8], WAIT_MAX);
+        assert_eq!(waits[8], BACKOFF.max);
         // A redirect to the same node is ignored.
-        assert_eq!(again(retry_state.failed(Some(ONE), not_owner(Some(ONE)))), (None, WAIT_MAX));
+        assert_eq!(again(retry_state.failed(Some(ONE), not_owner(Some(ONE)))), (None, BACKOFF.max));
     }
 
     #[test]
