@@ -182,7 +182,8 @@ pub(super) fn status(shared: &ClusterContext) -> ClusterStatus {
     let groups = shared.all_groups();
     let forgetful = forgetful(&groups);
     let survived_here = failures_survived_here(shared, &state, &groups);
-    let single_copy = single_copy(shared, &groups);
+    let witness = *lock(&shared.witness.status);
+    let single_copy = witness.and_then(|_| single_copy(&groups));
     // A failed replica has the role `Outside` until it is restarted.
     let is_local = |group: &GroupStatus| group.role != Role::Outside || group.problem.is_some();
     let groups = groups.into_iter().filter(is_local).map(|group| GroupRow {
@@ -231,9 +232,8 @@ pub(super) fn status(shared: &ClusterContext) -> ClusterStatus {
     // Only the cluster leader knows the other nodes' disks, and the shards that are not on this one.
     let survived = balance.as_ref().map_or(Some(0), |balance| balance.failures_survived);
     let failures_survived = survived.map_or(survived_here, |all| all.min(survived_here));
-    let known = *lock(&shared.witness.status);
-    let protected = known.protected && failures_survived > 0;
-    let witness = WitnessStatus { single_copy: single_copy.is_some(), protected, ..known };
+    let protected = witness.is_some_and(|it| it.protected) && failures_survived > 0;
+    let single_copy = single_copy.is_some();
     ClusterStatus {
         me: shared.me.to_string(),
         cluster: identity.cluster,
@@ -247,7 +247,7 @@ pub(super) fn status(shared: &ClusterContext) -> ClusterStatus {
         problems,
         balance,
         failures_survived,
-        witness: (!shared.config.witness.url.is_empty()).then_some(witness),
+        witness: witness.map(|known| WitnessStatus { single_copy, protected, ..known }),
     }
 }
 
@@ -259,7 +259,7 @@ fn failures_survived_here(
     groups: &[GroupStatus],
 ) -> u32 {
     let impaired: BTreeSet<_> = shared.impaired_here().into_iter().collect();
-    let is_protected = lock(&shared.witness.status).protected;
+    let is_protected = lock(&shared.witness.status).is_some_and(|it| it.protected);
     let is_writable = can_write(&shared.about());
     let is_fit = |voter: Member| shared.reaches(voter) && (voter != shared.me || is_writable);
     let spares = groups.iter().filter(|group| !group.voters.is_empty()).map(|group| {
@@ -270,10 +270,9 @@ fn failures_survived_here(
     spares.min().unwrap_or(0)
 }
 
-/// Describes the shards with a single voter, if the cluster has a witness.
-fn single_copy(shared: &ClusterContext, groups: &[GroupStatus]) -> Option<String> {
-    let alone =
-        groups.iter().filter(|it| it.voters.len() == 1 && !shared.config.witness.url.is_empty());
+/// Describes the shards with a single voter.
+fn single_copy(groups: &[GroupStatus]) -> Option<String> {
+    let alone = groups.iter().filter(|it| it.voters.len() == 1);
     let voter = alone.clone().find_map(|group| group.voters.first())?;
     let shards: Vec<ShardId> = alone.map(|group| group.shard).collect();
     Some(format!(

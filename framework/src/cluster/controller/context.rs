@@ -92,9 +92,9 @@ pub(crate) struct CopyCheck {
 }
 
 /// The state that the [witness task](super::witness) shares.
-#[derive(Default)]
 pub(crate) struct Witness {
-    pub(crate) status: Mutex<WitnessStatus>,
+    /// `None` if the cluster has no witness.
+    pub(crate) status: Mutex<Option<WitnessStatus>>,
     /// The latest request for a seat, with its session and whether the peer has seen that seat.
     pub(crate) asked: Mutex<Option<(Seat, u64, bool)>>,
 }
@@ -194,6 +194,7 @@ impl ClusterContext {
     ) -> Arc<Self> {
         let calls = RpcClient::new(gate.clone(), env.entropy.next_u64());
         let me = identity.member();
+        let status = Mutex::new(config.witness.store().map(|_| WitnessStatus::default()));
         Arc::new(Self {
             config: Arc::new(config),
             connect,
@@ -210,7 +211,7 @@ impl ClusterContext {
             clients: ConnectedClients::default(),
             queries: QueryHandlers::default(),
             copy_check: CopyCheck::default(),
-            witness: Witness::default(),
+            witness: Witness { status, asked: Mutex::default() },
             mirror,
             reported_map: Mutex::default(),
             identity: Mutex::new(identity),

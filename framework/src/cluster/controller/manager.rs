@@ -328,7 +328,7 @@ impl ManagerState {
         // Send this before any transfer, because the next leader continues from it.
         self.send_overview(&view);
         let mut recorded = Ok(());
-        let has_witness = !self.shared.config.witness.url.is_empty();
+        let has_witness = lock(&self.shared.witness.status).is_some();
         for step in plan_within(&self.decider.records.state, &view, bound, has_witness) {
             match step {
                 Step::Record(event) if recorded.is_ok() => {
@@ -409,7 +409,7 @@ impl ManagerState {
         let mut status = overview(state, view, moves);
         // A group also goes unreported for a moment whenever its leader changes.
         let is_silent = shared.silent_for(&view.groups).iter().any(|it| it.1 >= REPORT_GRACE);
-        let is_protected = lock(&shared.witness.status).protected;
+        let is_protected = lock(&shared.witness.status).is_some_and(|it| it.protected);
         let survived = || failures_survived(state, view, &shared.impaired(), is_protected);
         status.failures_survived = Some(if is_silent { 0 } else { survived() });
         let health = Some(HealthSummary::of(state.in_phase(&[Phase::Joined]), view));

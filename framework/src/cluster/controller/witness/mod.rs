@@ -324,6 +324,6 @@ impl Task {
             && record.has_seat(self.seat)
             && matches!(situation, Situation::Together(peer) if is_peer_seated(*peer));
         *lock(&shared.witness.status) =
-            WitnessStatus { single_copy: false, reachable: self.is_reachable, protected };
+            Some(WitnessStatus { single_copy: false, reachable: self.is_reachable, protected });
     }
 }
