@@ -4,7 +4,7 @@ use duractor_journal::{Seq, Timestamp, wait::Boxed};
 use serde::Serialize;
 
 use super::{
-    controller::state_store::changes,
+    controller::{mirror::SystemStreams, state_store::changes},
     handle::Cluster,
     model::{
         error::ClusterError,
@@ -50,7 +50,8 @@ impl Cluster {
         max: u64,
     ) -> Boxed<'_, Result<Vec<ClusterChange>, ClusterError>> {
         Boxed::new(async move {
-            let source = (&*self.shared.groups as _, &*self.shared.mirror);
+            let source =
+                SystemStreams { journal: &*self.shared.groups, mirror: &self.shared.mirror };
             let changes = changes(source, Seq(from.max(1)), max).await?;
             Ok(changes.iter().map(ClusterChange::of).collect())
         })

@@ -30,9 +30,9 @@ pub(crate) use self::admission::Admission;
 use crate::{
     cluster::{
         HandoffHooks,
-        model::{event::LEVEL, load::Load},
+        controller::mirror::{Mirror, SystemStreams},
+        model::{event::LEVEL, lineage::Lineage, load::Load},
     },
-    cluster::{controller::mirror::Mirror, model::lineage::Lineage},
     codec::catalog::Catalog,
     entity::{
         backlog::Backlogs,
@@ -278,7 +278,7 @@ pub(crate) struct NodeContext {
     pub(crate) feeds: Arc<Feeds>,
     /// The lineage of the writer epochs. See also [`current_lineage`](Self::current_lineage).
     pub(crate) lineage: LineageWatch,
-    mirror: Arc<Mirror>,
+    pub(crate) mirror: Arc<Mirror>,
     pub(crate) admission: Arc<dyn Admission>,
     states: States,
     /// The load on each shard.
@@ -387,8 +387,8 @@ impl NodeContext {
     }
 
     /// Returns the reader of the streams of shard 0 that every member has.
-    pub(crate) fn mirror(&self) -> &Mirror {
-        &self.mirror
+    pub(crate) fn system_streams(&self) -> SystemStreams<'_> {
+        SystemStreams { journal: &*self.journal, mirror: &self.mirror }
     }
 
     /// Returns the state that a service has declared. This is a short search without a lock.

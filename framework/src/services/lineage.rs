@@ -73,7 +73,7 @@ async fn follow(shared: &Arc<NodeContext>, cluster: Option<Cluster>) -> Option<A
 }
 
 async fn refresh(shared: &NodeContext, is_current: bool) -> Result<(), JournalError> {
-    let state = lineage_store::read(&*shared.journal, shared.mirror()).await?;
+    let state = lineage_store::read(shared.system_streams()).await?;
     if state.paused && is_current && !shared.lineage.is_known() {
         tracing::warn!(
             lineage = state.lineage.number(),

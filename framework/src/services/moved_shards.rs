@@ -64,7 +64,7 @@ fn start(shared: Arc<NodeContext>, cluster: &Cluster) -> AbortOnDrop {
             sleep(pause).await;
             let mut has_failed = false;
             // The node needs either shard 0 or its mirror to start.
-            let first = u16::from(!shared.mirror().is_saved());
+            let first = u16::from(!shared.mirror.is_saved());
             for shard in (first..groups.shards()).map(ShardId) {
                 if shared.check_open().is_err()
                     || shared.check_supported::<MovedShardService>().is_err()

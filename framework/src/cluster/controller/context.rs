@@ -309,10 +309,7 @@ impl ClusterContext {
 
     /// Returns the cluster leader, if this node knows one.
     pub(crate) fn leader(&self) -> Option<Member> {
-        match self.mirror.is_used() {
-            true => self.mirror.leader(),
-            false => self.groups.group(ShardId(0)).leader,
-        }
+        self.mirror.leader(|| self.groups.group(ShardId(0)).leader)
     }
 
     /// Returns the term of shard 0, or `None` in the original lineage. Of two clusters with the

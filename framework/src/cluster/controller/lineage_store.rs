@@ -6,7 +6,7 @@ use duractor_journal::{
 };
 use futures_util::TryStreamExt;
 
-use super::mirror::Mirror;
+use super::mirror::SystemStreams;
 use crate::{
     cluster::model::lineage::{
         LINEAGE_KIND, LineageEvent, LineageState, lineage_entity, next_number,
@@ -15,12 +15,9 @@ use crate::{
 };
 
 /// Reads the lineage from this node's replica or mirror.
-pub(crate) async fn read(
-    journal: &dyn Journal,
-    mirror: &Mirror,
-) -> Result<LineageState, JournalError> {
+pub(crate) async fn read(streams: SystemStreams<'_>) -> Result<LineageState, JournalError> {
     let mut state = LineageState::default();
-    for record in mirror.replay(journal, &entity(journal)?, ReplayRange::ALL).try_concat().await? {
+    for record in streams.replay(&entity(streams.journal)?, ReplayRange::ALL).try_concat().await? {
         let event = record.event;
         let events = LineageEvent::decode(&event.name, event.schema_version, &event.payload);
         events.map_err(unreadable)?.iter().for_each(|event| state.apply(event));
@@ -55,7 +52,7 @@ pub(crate) async fn record_forced(
     Term(number): Term,
     at: Timestamp,
 ) -> Result<(), JournalError> {
-    let paused = read(journal, &Mirror::default()).await?.paused;
+    let paused = read(SystemStreams::of_replica(journal)).await?.paused;
     append(journal, &LineageEvent::Began { number, at, restore_point: None, paused }, at).await
 }
 
@@ -72,7 +69,7 @@ pub async fn first_event_of_lineage(
     now: Timestamp,
 ) -> Result<EventRecord, JournalError> {
     let entity = entity(journal)?;
-    let LineageState { lineage, paused } = read(journal, &Mirror::default()).await?;
+    let LineageState { lineage, paused } = read(SystemStreams::of_replica(journal)).await?;
     let number = next_number(now, highest.0.max(lineage.number()), now);
     let number = number.ok_or_else(|| unreadable("the clock is decades ahead; correct it"))?;
     Ok(EventRecord {

@@ -3,7 +3,7 @@
 //! A member without a replica has a *mirror* of them, which `mirroring` keeps current. Both have
 //! only committed events, so a read continues in the replica where the mirror ends.
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, LazyLock, Mutex};
 
 use duractor_journal::{
     EntityId, Journal, JournalError, Member, RecordChunks, ReplayRange, ShardId,
@@ -58,19 +58,30 @@ impl Mirror {
         lock(&self.state).is_saved
     }
 
-    /// Returns the cluster leader, if the mirror is used and that node has recently been heard.
-    pub(crate) fn leader(&self) -> Option<Member> {
-        lock(&self.state).leader
+    /// Returns the cluster leader, which `of_replica` finds if the mirror is not used.
+    pub(crate) fn leader(&self, of_replica: impl FnOnce() -> Option<Member>) -> Option<Member> {
+        if self.is_used() { lock(&self.state).leader } else { of_replica() }
+    }
+}
+
+/// A reader of the streams of shard 0 that every member has, in its replica or in its mirror.
+#[derive(Clone, Copy)]
+pub(crate) struct SystemStreams<'a> {
+    pub(crate) journal: &'a dyn Journal,
+    pub(crate) mirror: &'a Mirror,
+}
+
+impl<'a> SystemStreams<'a> {
+    /// Creates a reader of a journal that has a replica of shard 0.
+    pub(crate) fn of_replica(journal: &'a dyn Journal) -> Self {
+        static UNUSED: LazyLock<Mirror> = LazyLock::new(Mirror::default);
+        Self { journal, mirror: &UNUSED }
     }
 
     /// Like [`Journal::replay`], for one of the mirrored streams.
-    pub(crate) fn replay(
-        &self,
-        journal: &dyn Journal,
-        entity: &EntityId,
-        mut range: ReplayRange,
-    ) -> RecordChunks {
-        let Some(copy) = self.copy() else { return journal.replay(entity, range) };
+    pub(crate) fn replay(self, entity: &EntityId, mut range: ReplayRange) -> RecordChunks {
+        let Self { journal, mirror } = self;
+        let Some(copy) = mirror.copy() else { return journal.replay(entity, range) };
         let ids = streams(journal.shard_map().initial()).unwrap_or_default();
         let events = ids.iter().zip(&copy.streams).find(|(id, _)| *id == entity);
         let events = events.map_or(&[][..], |(_, events)| events);
@@ -86,13 +97,14 @@ impl Mirror {
     }
 
     /// Waits until [`replay`](Self::replay) sees every event that was committed before the call.
-    pub(crate) async fn catch_up(&self, journal: &dyn Journal) -> Result<(), JournalError> {
-        if !self.is_used() {
+    pub(crate) async fn catch_up(self) -> Result<(), JournalError> {
+        let Self { journal, mirror } = self;
+        if !mirror.is_used() {
             return journal.barrier(ShardId(0)).await.map(drop);
         }
         let (sender, fetched) = oneshot::channel();
-        lock(&self.state).waiting.push(sender);
-        self.wanted.notify_one();
+        lock(&mirror.state).waiting.push(sender);
+        mirror.wanted.notify_one();
         let fetched = tokio::select! {
             biased;
             fetched = fetched => fetched.map_err(|_| JournalError::Closed)?,

@@ -8,7 +8,7 @@ use duractor_journal::{
 };
 use futures_util::StreamExt;
 
-use super::mirror::Mirror;
+use super::mirror::{Mirror, SystemStreams};
 use crate::{
     cluster::model::{
         error::ClusterError,
@@ -71,7 +71,8 @@ impl StateStore {
         // Do not query the head: it also reports deletions, which requires reading back to the
         // first event.
         let range = ReplayRange::from(Seq(self.state.revision + 1));
-        let mut pieces = self.mirror.replay(&*self.journal, &self.entity, range);
+        let streams = SystemStreams { journal: &*self.journal, mirror: &self.mirror };
+        let mut pieces = streams.replay(&self.entity, range);
         while let Some(piece) = with_timeout(pieces.next()).await? {
             for record in piece? {
                 if record.seq.0 != self.state.revision + 1 {
@@ -190,13 +191,12 @@ impl StateStore {
 ///
 /// Returns [`ClusterError::State`] if an event cannot be read.
 pub(crate) async fn changes(
-    (journal, mirror): (&dyn Journal, &Mirror),
+    streams: SystemStreams<'_>,
     from: Seq,
     max: u64,
 ) -> Result<Vec<(Seq, Timestamp, StateEvent)>, ClusterError> {
-    let entity = entity_of(journal)?;
-    let mut pieces =
-        mirror.replay(journal, &entity, ReplayRange { max, ..ReplayRange::from(from) });
+    let entity = entity_of(streams.journal)?;
+    let mut pieces = streams.replay(&entity, ReplayRange { max, ..ReplayRange::from(from) });
     let mut changes = Vec::new();
     while let Some(piece) = with_timeout(pieces.next()).await? {
         for record in piece? {

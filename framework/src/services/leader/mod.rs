@@ -295,11 +295,7 @@ impl Inner {
             let router = self.shared.router.as_ref();
             router.filter(|_| !self.shared.journal.has_replica(SYSTEM_SHARD))?.known(SYSTEM_SHARD)
         };
-        let mirror = self.shared.mirror();
-        let other = || match mirror.is_used() {
-            true => mirror.leader(),
-            false => hold.known_leader().or_else(elsewhere),
-        };
+        let other = || self.shared.mirror.leader(|| hold.known_leader().or_else(elsewhere));
         let member = if hold.exclusive_epoch().is_some() { Some(self.me()) } else { other() }?;
         let address = self
             .cluster
@@ -314,7 +310,7 @@ impl Inner {
         tokio::select! {
             biased;
             leader = hold.until(changed) => leader,
-            leader = crate::support::task::until(&self.shared.mirror().leader_changed, changed) => leader,
+            leader = crate::support::task::until(&self.shared.mirror.leader_changed, changed) => leader,
         }
     }
 

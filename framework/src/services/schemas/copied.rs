@@ -21,7 +21,7 @@ pub(crate) async fn adopt(
     shared: &NodeContext,
     theirs: &[Bytes],
 ) -> Result<Option<String>, AskError> {
-    let events = store::read(&*shared.journal, shared.mirror()).await?;
+    let events = store::read(shared.system_streams()).await?;
     let ours = store::catalog(&events);
     let theirs = store::catalog(theirs);
     let mut missing = Vec::new();

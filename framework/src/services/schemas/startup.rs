@@ -78,17 +78,16 @@ impl Recorder {
     ) -> Result<Self, NodeError> {
         let patience = if is_alone { LOCAL_TIMEOUT } else { PEER_TIMEOUT };
         let read = || async {
-            let events =
-                store::read(&*shared.journal, shared.mirror()).await.inspect_err(|error| {
-                    tracing::error!(%error, "cannot read the recorded shapes; will retry");
-                });
+            let events = store::read(shared.system_streams()).await.inspect_err(|error| {
+                tracing::error!(%error, "cannot read the recorded shapes; will retry");
+            });
             store::catalog(&events.unwrap_or_default())
         };
         let mut catalog = read().await;
         let is_recorded = |catalog: &Catalog| {
             release.shapes.iter().all(|shape| matches!(catalog.judge(shape), Verdict::Recorded))
         };
-        let caught_up = || timeout(patience, shared.mirror().catch_up(&*shared.journal));
+        let caught_up = || timeout(patience, shared.system_streams().catch_up());
         if !is_recorded(&catalog) && matches!(caught_up().await, Ok(Ok(()))) {
             catalog = read().await;
         }
@@ -228,7 +227,7 @@ impl Recorder {
             // A stale read is harmless, because the append then fails.
             let events: Vec<Bytes> = match via_owner && !shared.journal.has_replica(SHARD) {
                 true => dispatch::ask(&shared, &entity, &Read {}, tries).await?,
-                false => store::read(&*shared.journal, shared.mirror()).await?,
+                false => store::read(shared.system_streams()).await?,
             };
             let entries = self.unrecorded(store::catalog(&events)).map_err(Failure::Conflict)?;
             self.is_recorded = entries.is_empty();

@@ -11,7 +11,7 @@ use futures_util::StreamExt;
 
 use crate::{
     Command, Event,
-    cluster::{controller::mirror::Mirror, model::mirror::SCHEMAS_KIND},
+    cluster::{controller::mirror::SystemStreams, model::mirror::SCHEMAS_KIND},
     codec::{
         catalog::{Catalog, Entry},
         command::encode_reply,
@@ -51,9 +51,8 @@ pub(crate) fn entity(shards: u16) -> Result<EntityId, InvalidId> {
 }
 
 /// Reads the encoded events from this node's replica or mirror.
-pub(crate) async fn read(journal: &dyn Journal, mirror: &Mirror) -> Result<Vec<Bytes>, AskError> {
-    let mut chunks =
-        mirror.replay(journal, &entity(journal.shard_map().initial())?, ReplayRange::ALL);
+pub(crate) async fn read(from: SystemStreams<'_>) -> Result<Vec<Bytes>, AskError> {
+    let mut chunks = from.replay(&entity(from.journal.shard_map().initial())?, ReplayRange::ALL);
     let mut events = Vec::new();
     while let Some(chunk) = chunks.next().await {
         events.extend(chunk.map_err(AskError::Journal)?.into_iter().map(|it| it.event.payload));
@@ -142,7 +141,7 @@ async fn execute(
         shared.check_accepts(SHARD)?;
     }
     let reply = match command.as_str() {
-        Read::NAME => encode_reply::<Read>(&read(journal, shared.mirror()).await?),
+        Read::NAME => encode_reply::<Read>(&read(shared.system_streams()).await?),
         Append::NAME => {
             let append = Append::decode(version, payload).map_err(AskError::Codec)?;
             encode_reply::<Append>(&append.execute(journal, &shared.env).await?)

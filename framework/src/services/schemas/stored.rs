@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::store;
 use crate::{
     cluster::{
-        controller::mirror::Mirror,
+        controller::mirror::SystemStreams,
         data_dir::mirror_file::MirrorFile,
         model::{
             event::{ClusterEvent, LaterEvent, STATE_KIND},
@@ -124,20 +124,17 @@ impl StoredSchemas {
     ///
     /// Returns [`AskError::Journal`] if the journal cannot be read.
     pub async fn read(journal: &dyn Journal) -> Result<Self, AskError> {
-        Self::read_boxed(journal, &Mirror::default()).await
+        Self::read_boxed(SystemStreams::of_replica(journal)).await
     }
 
     /// Reads the shapes on any member.
     pub(crate) fn of(shared: &NodeContext) -> Boxed<'_, Result<Self, AskError>> {
-        Self::read_boxed(&*shared.journal, shared.mirror())
+        Self::read_boxed(shared.system_streams())
     }
 
     #[inline(never)]
-    fn read_boxed<'a>(
-        journal: &'a dyn Journal,
-        mirror: &'a Mirror,
-    ) -> Boxed<'a, Result<Self, AskError>> {
-        Boxed::new(async move { Ok(Self(store::catalog(&store::read(journal, mirror).await?))) })
+    fn read_boxed(streams: SystemStreams<'_>) -> Boxed<'_, Result<Self, AskError>> {
+        Boxed::new(async move { Ok(Self(store::catalog(&store::read(streams).await?))) })
     }
 
     /// Reads the shapes from the log of a stopped node. This function blocks.

@@ -68,7 +68,7 @@ pub(crate) async fn refresh(shared: &NodeContext) -> Result<(), JournalError> {
     let entity = SiteStream::Role.entity(&shared.map.get());
     let entity = entity.map_err(|error| unreadable(error.to_string()))?;
     let newer = ReplayRange::from(shared.site().version().next());
-    let records = shared.mirror().replay(&*shared.journal, &entity, newer);
+    let records = shared.system_streams().replay(&entity, newer);
     if let Some(last) = records.try_concat().await?.pop() {
         let record = serde_json::from_slice(&last.event.payload);
         let record = record.map_err(|error| unreadable(error.to_string()))?;
@@ -100,7 +100,7 @@ pub(crate) fn version_in_effect(shared: &NodeContext) -> u64 {
 
 /// Like [`refresh`], but also sees a change that the local replica has not applied yet.
 pub(crate) async fn read(shared: &NodeContext) -> Result<(), JournalError> {
-    shared.mirror().catch_up(&*shared.journal).await?;
+    shared.system_streams().catch_up().await?;
     refresh(shared).await
 }
 

@@ -192,7 +192,7 @@ impl SiteRuntime {
     /// Returns whether the node has the role, but not the site's other streams.
     #[must_use]
     pub fn is_mirrored(&self) -> bool {
-        self.shared.mirror().is_used()
+        self.shared.mirror.is_used()
     }
 
     /// Waits until the current role is in effect in every shard. Returns the highest writer epoch.
@@ -273,7 +273,7 @@ impl SiteRuntime {
     /// Returns the cluster's recorded shapes.
     #[must_use]
     pub fn shapes(&self) -> Pending<'_, Vec<Bytes>> {
-        schemas::store::read(&*self.shared.journal, self.shared.mirror()).boxed()
+        schemas::store::read(self.shared.system_streams()).boxed()
     }
 
     /// Returns how many shapes the cluster has recorded.
