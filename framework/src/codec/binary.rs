@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::{
     nesting::{self, Stack},
-    shape::verify::is_deeper_than,
+    shape::verify::{Walked, is_deeper_than},
 };
 
 /// The error for excessive nesting. Postcard has no variant for it and reports every buffer failure
@@ -18,10 +18,21 @@ pub(super) fn describe(error: &postcard::Error) -> String {
     if *error == TOO_DEEP { nesting::TOO_DEEP.to_owned() } else { error.to_string() }
 }
 
+/// A serializable value with its type erased. Only its implementation is compiled for each type.
+pub(super) trait Written: Walked {
+    fn write(&self, out: &mut postcard::Serializer<Buffer>) -> postcard::Result<()>;
+}
+
+impl<T: Serialize> Written for T {
+    fn write(&self, out: &mut postcard::Serializer<Buffer>) -> postcard::Result<()> {
+        self.serialize(out)
+    }
+}
+
 /// Appends a value. Its `depth` is checked only if it needs a larger stack, which bounds that stack.
-pub(super) fn append<T: Serialize + ?Sized>(
+pub(super) fn append(
     out: &mut postcard::Serializer<Buffer>,
-    value: &T,
+    value: &dyn Written,
     depth: usize,
 ) -> postcard::Result<()> {
     let start = out.output.as_slice().len();
@@ -29,7 +40,7 @@ pub(super) fn append<T: Serialize + ?Sized>(
     nesting::retry(&mut |stack| {
         out.output.truncate(start);
         out.output.stack = stack;
-        written = value.serialize(&mut *out);
+        written = value.write(out);
         !matches!(written, Err(TOO_DEEP)) || is_deeper_than(value, depth)
     });
     out.output.stack = Stack::own();

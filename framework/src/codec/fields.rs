@@ -6,26 +6,45 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    binary::{self, Buffer, TOO_DEEP},
+    binary::{self, Buffer, TOO_DEEP, Written},
     error::CodecError,
     escape::Encoding,
     json,
     nesting::{MAX_DEPTH, MAX_STORED_DEPTH, read_depth},
     reader,
-    shape::verify::{Mismatch, is_deeper_than, verify},
+    shape::verify::{Inspect, Mismatch, TracedType, is_deeper_than, verify},
 };
 
 /// The remedy for a type that postcard cannot represent.
 const USE_JSON: &str = "store it as JSON with the type `duractor::Json<T>`, or with \
                         `#[serde(with = \"duractor::json\")]` on a field of a nested type";
 
-/// Returns whether `T` is a common type that always decodes to the value that was encoded.
-#[inline]
-fn is_plain<T: 'static>() -> bool {
-    macro_rules! any_of {
-        ($($plain:ty),*) => { $(TypeId::of::<T>() == TypeId::of::<$plain>())||* };
+/// What is needed to check the encoding of a type, without the type itself.
+struct Reading {
+    ty: TracedType,
+    read: Read,
+}
+
+/// Decodes a value of at most this many levels, inspects it, and returns the remaining bytes.
+type Read = for<'a> fn(&'a [u8], usize, Inspect<'_>) -> postcard::Result<&'a [u8]>;
+
+impl Reading {
+    const fn of<T: Serialize + DeserializeOwned + 'static>() -> Self {
+        let read: Read = |bytes, depth, inspect| {
+            let (value, rest) = reader::take::<T>(bytes, depth)?;
+            inspect(&value);
+            Ok(rest)
+        };
+        Self { ty: TracedType::of::<T>(), read }
     }
-    any_of!((), bool, u8, u16, u32, u64, usize, i32, i64, f64, String, Vec<u8>, Bytes)
+
+    /// Returns whether this is a common type that always decodes to the value that was encoded.
+    fn is_plain(&self) -> bool {
+        macro_rules! any_of {
+            ($($plain:ty),*) => { $(self.ty.id == TypeId::of::<$plain>())||* };
+        }
+        any_of!((), bool, u8, u16, u32, u64, usize, i32, i64, f64, String, Vec<u8>, Bytes)
+    }
 }
 
 /// The reason why a value was not encoded.
@@ -49,21 +68,23 @@ impl Failure {
 
 /// Appends a value. Checks that it has at most `depth` levels, and that no part of it would be read
 /// back as another variant or field.
-fn write<T>(out: &mut postcard::Serializer<Buffer>, value: &T, depth: usize) -> Result<(), Failure>
-where
-    T: Serialize + DeserializeOwned + 'static,
-{
+fn write(
+    out: &mut postcard::Serializer<Buffer>,
+    value: &dyn Written,
+    reading: &Reading,
+    depth: usize,
+) -> Result<(), Failure> {
     let start = out.output.as_slice().len();
     let written = binary::append(out, value, depth);
     if written == Err(TOO_DEEP) {
         return Err(Failure::TooDeep);
     }
-    if is_plain::<T>() {
+    if reading.is_plain() {
         return written.map_err(|error| Failure::Unwritable(error.to_string()));
     }
     let bytes = &out.output.as_slice()[start..];
-    let read_back = || Some(reader::take(bytes, depth).ok()?.0);
-    let verified = verify(value, depth, written.is_err(), read_back);
+    let read_back = |inspect: Inspect<'_>| drop((reading.read)(bytes, depth, inspect));
+    let verified = verify(value, reading.ty, depth, written.is_err(), &read_back);
     judge(written, verified)
 }
 
@@ -157,9 +178,9 @@ impl Encoder {
     where
         T: Serialize + ?Sized,
     {
-        let written = match is_deeper_than(value, MAX_DEPTH) {
+        let written = match is_deeper_than(&value, MAX_DEPTH) {
             true => Err(TOO_DEEP),
-            false => binary::append(&mut self.out, value, MAX_DEPTH),
+            false => binary::append(&mut self.out, &value, MAX_DEPTH),
         };
         written.map_err(|error| self.failed(field, Failure::Unwritable(binary::describe(&error))))
     }
@@ -168,15 +189,25 @@ impl Encoder {
     where
         T: Serialize + DeserializeOwned + 'static,
     {
+        self.erased_field(field, value, &const { Reading::of::<T>() }, &|| json::to_text(value))
+    }
+
+    fn erased_field(
+        &mut self,
+        field: &str,
+        value: &dyn Written,
+        reading: &Reading,
+        to_json: &dyn Fn() -> Result<String, String>,
+    ) -> Result<(), CodecError> {
         let start = self.out.output.as_slice().len();
         let written = match self.mode {
-            Mode::Json => self.text(json::to_text(value)),
-            Mode::Event | Mode::Message => write(&mut self.out, value, MAX_DEPTH),
+            Mode::Json => self.text(to_json()),
+            Mode::Event | Mode::Message => write(&mut self.out, value, reading, MAX_DEPTH),
         };
         let written = written.and_then(|()| match self.mode {
-            Mode::Message if !is_plain::<T>() => {
-                let read = reader::take::<T>(&self.out.output.as_slice()[start..], MAX_DEPTH);
-                all_read(read.map(|(_, rest)| rest))
+            Mode::Message if !reading.is_plain() => {
+                let bytes = &self.out.output.as_slice()[start..];
+                all_read((reading.read)(bytes, MAX_DEPTH, &mut |_| ()))
             }
             _ => Ok(()),
         });
@@ -190,7 +221,8 @@ impl Encoder {
     }
 
     fn text(&mut self, text: Result<String, String>) -> Result<(), Failure> {
-        write(&mut self.out, &text.map_err(Failure::Unwritable)?, MAX_DEPTH)
+        let text = text.map_err(Failure::Unwritable)?;
+        write(&mut self.out, &text, &Reading::of::<String>(), MAX_DEPTH)
     }
 
     #[cold]
@@ -246,20 +278,32 @@ impl<'a> Decoder<'a> {
     }
 
     pub fn field<T: DeserializeOwned>(&mut self, field: &'static str) -> Result<T, CodecError> {
-        let read = match self.encoding {
-            Encoding::Postcard => self.take(),
-            Encoding::Json => self
-                .take::<String>()
-                .and_then(|text| json::from_text(&text).map_err(|error| error.to_string())),
-            Encoding::Unreadable => Err(String::from_utf8_lossy(self.rest).into_owned()),
+        let read = match self.json() {
+            Ok(None) => read_state(self.rest).map(|(value, rest)| {
+                self.rest = rest;
+                value
+            }),
+            Ok(Some(text)) => json::from_text(&text),
+            Err(reason) => Err(reason),
         };
-        read.map_err(|reason| self.malformed(format!("field `{field}`: {reason}")))
+        match read {
+            Ok(value) => Ok(value),
+            Err(reason) => Err(self.malformed_field(field, &reason)),
+        }
     }
 
-    fn take<T: DeserializeOwned>(&mut self) -> Result<T, String> {
-        let (value, rest) = read_state(self.rest)?;
-        self.rest = rest;
-        Ok(value)
+    /// Takes the text of the next field, if the fields are encoded as JSON.
+    #[inline]
+    fn json(&mut self) -> Result<Option<String>, String> {
+        match self.encoding {
+            Encoding::Postcard => Ok(None),
+            Encoding::Json => {
+                let text;
+                (text, self.rest) = read_state(self.rest)?;
+                Ok(Some(text))
+            }
+            Encoding::Unreadable => Err(String::from_utf8_lossy(self.rest).into_owned()),
+        }
     }
 
     /// Returns a decoder for the bytes that remain, which are a payload of their own.
@@ -274,6 +318,10 @@ impl<'a> Decoder<'a> {
             0 => Ok(()),
             rest => Err(self.malformed(format!("{rest} trailing bytes after the last field"))),
         }
+    }
+
+    fn malformed_field(&self, field: &str, reason: &str) -> CodecError {
+        self.malformed(format!("field `{field}`: {reason}"))
     }
 
     fn malformed(&self, reason: String) -> CodecError {
@@ -291,7 +339,7 @@ where
     S: Serialize + DeserializeOwned + 'static,
 {
     let mut out = postcard::Serializer { output: Buffer::new() };
-    write(&mut out, state, MAX_STORED_DEPTH).map_err(|failure| failure.reason())?;
+    write(&mut out, state, &Reading::of::<S>(), MAX_STORED_DEPTH).map_err(|it| it.reason())?;
     Ok(out.output.into_bytes())
 }
 

@@ -146,28 +146,40 @@ impl<'de, T: DeserializeOwned> Visitor<'de> for Text<T> {
 
 /// Encodes a value as JSON, and checks that it can be read back.
 pub(super) fn to_text<T: Serialize + DeserializeOwned>(value: &T) -> Result<String, String> {
+    let is_same = |text: &str| Ok(discriminant(&from_text::<T>(text)?) == discriminant(value));
+    checked_text(&|out| serde_json::to_writer(out, value), &is_same)
+}
+
+/// The part of [`to_text`] that is compiled once.
+fn checked_text(
+    write: &dyn Fn(&mut Output) -> serde_json::Result<()>,
+    is_same_variant: &dyn Fn(&str) -> Result<bool, String>,
+) -> Result<String, String> {
     let mut out = Output { bytes: Vec::new(), stack: Stack::own() };
     let mut written = Ok(());
     nesting::retry(&mut |stack| {
         out = Output { bytes: Vec::new(), stack };
-        written = serde_json::to_writer(&mut out, value);
+        written = write(&mut out);
         !written.as_ref().is_err_and(serde_json::Error::is_io) || depth(&out.bytes) > MAX_DEPTH
     });
     written.map_err(|error| error.to_string())?;
     let text = String::from_utf8(out.bytes).map_err(|error| error.to_string())?;
-    match from_text::<T>(&text) {
-        Ok(again) if discriminant(&again) == discriminant(value) => Ok(text),
-        Ok(_) => Err("its JSON would be read back as another variant".to_owned()),
+    match is_same_variant(&text) {
+        Ok(true) => Ok(text),
+        Ok(false) => Err("its JSON would be read back as another variant".to_owned()),
         Err(error) => Err(format!("its JSON cannot be read back: {error}")),
     }
 }
 
 /// Decodes JSON, on a larger stack if it is nested deeply.
-pub(super) fn from_text<T: DeserializeOwned>(text: &str) -> serde_json::Result<T> {
+pub(super) fn from_text<T: DeserializeOwned>(text: &str) -> Result<T, String> {
     let room = if depth(text.as_bytes()) > SHALLOW { Room::JSON } else { Room::default() };
-    let mut value = None;
-    room.run(&mut || value = Some(serde_json::from_str(text)));
-    value.expect("the closure has run")
+    let mut read = Err(String::new());
+    room.run(&mut || match serde_json::from_str(text) {
+        Ok(value) => read = Ok(value),
+        Err(error) => read = Err(error.to_string()),
+    });
+    read
 }
 
 /// Returns the deepest nesting of arrays and objects in JSON, which may be incomplete.

@@ -2,7 +2,7 @@
 
 use std::{
     any::{Any, TypeId},
-    panic::catch_unwind,
+    panic::{AssertUnwindSafe, catch_unwind},
 };
 
 use bytes::Bytes;
@@ -37,21 +37,34 @@ pub(crate) struct RawCommand {
 pub(crate) type CommandDecoder = fn(RawCommand) -> Option<BoxEnvelope>;
 
 fn read<E: Handle<C>, C: Command>(raw: RawCommand) -> Option<BoxEnvelope> {
-    let RawCommand { version, payload, options, reply } = raw;
-    // A command with an origin was stored, as a delivery or a reminder.
-    let depth = if options.origin.is_some() { MAX_STORED_DEPTH } else { MAX_DEPTH };
-    let decode = || with_max_depth(depth, || C::decode(version, &payload));
-    // Decoding can run user code, such as an upcast, on the task that reads a link.
-    let decoded = catch_unwind(decode).unwrap_or_else(|panic| {
-        let name = C::NAME.to_owned();
-        let reason = panic_text(panic.as_ref());
-        Err(CodecError::Malformed { name, version, reason })
-    });
-    match decoded {
-        Ok(command) => Some(remote::<E, C>(command, options, reply)),
-        Err(error) => {
-            reply.send(Err(AskError::Codec(error)));
-            None
+    let mut command = None;
+    let (options, reply) = raw.decode(C::NAME, &mut |version, payload| {
+        command = Some(C::decode(version, payload)?);
+        Ok(())
+    })?;
+    Some(remote::<E, C>(command?, options, reply))
+}
+
+type Decode<'a> = &'a mut dyn FnMut(u16, &[u8]) -> Result<(), CodecError>;
+
+impl RawCommand {
+    /// Passes the payload to `decode`. If that fails, sends the error to the caller.
+    fn decode(self, name: &str, decode: Decode<'_>) -> Option<(Options, RemoteReply)> {
+        let Self { version, payload, options, reply } = self;
+        // A command with an origin was stored, as a delivery or a reminder.
+        let depth = if options.origin.is_some() { MAX_STORED_DEPTH } else { MAX_DEPTH };
+        let decode = || with_max_depth(depth, || decode(version, &payload));
+        // Decoding can run user code, such as an upcast, on the task that reads a link.
+        let decoded = catch_unwind(AssertUnwindSafe(decode)).unwrap_or_else(|panic| {
+            let reason = panic_text(panic.as_ref());
+            Err(CodecError::Malformed { name: name.to_owned(), version, reason })
+        });
+        match decoded {
+            Ok(()) => Some((options, reply)),
+            Err(error) => {
+                reply.send(Err(AskError::Codec(error)));
+                None
+            }
         }
     }
 }

@@ -1,6 +1,6 @@
 //! A command paired with its caller, which passes through the runtime as an [`Envelope`].
 
-use std::mem;
+use std::{any::Any, mem};
 
 use bytes::Bytes;
 use duractor_journal::EntityId;
@@ -17,15 +17,24 @@ use crate::{
         erased::{DynEntity, DynState},
         erased_effect::{BoxEnvelope, Envelope, ErasedEffect, Options, Sent},
         error::AskError,
+        rejection::Rejection,
     },
 };
 
+/// A [`Delivery`] that holds its reply. A caller in this process gets its envelope back, so that one
+/// type of channel serves all commands without an allocation for the reply.
+#[derive(Debug)]
+pub(crate) struct Answered(Box<dyn Any + Send>);
+
+/// The channel to a caller in this process.
+pub(crate) type LocalReply = oneshot::Sender<Result<Answered, AskError>>;
+
 /// The channel for sending a reply to the caller.
-pub(crate) enum Reply<C: Command> {
+enum Reply {
     /// The caller is in this process.
-    Local(oneshot::Sender<Result<C::Reply, AskError>>),
+    Local(LocalReply),
     /// The caller is on another node.
-    RemoteReply(RemoteReply),
+    Remote(RemoteReply),
 }
 
 type ReplyCallback = Box<dyn FnOnce(Result<Bytes, AskError>) + Send>;
@@ -67,11 +76,64 @@ impl Drop for RemoteReply {
 }
 
 /// A command paired with its caller.
-pub(crate) struct Delivery<E: Handle<C>, C: Command> {
+struct Delivery<E: Handle<C>, C: Command> {
     stage: Stage<E, C>,
+    caller: Caller,
+}
+
+/// The part of a [`Delivery`] that is compiled once, rather than for each command.
+struct Caller {
     options: Options,
     /// `None` for a command sent with `tell`.
-    reply: Option<Reply<C>>,
+    reply: Option<Reply>,
+}
+
+impl Caller {
+    fn is_remote(&self) -> bool {
+        matches!(self.reply, Some(Reply::Remote(_)))
+    }
+
+    /// Returns whether the caller needs the reply. The sender of a delivery does not always.
+    fn wants_reply(&self) -> bool {
+        self.options.origin.as_ref().is_none_or(|origin| origin.wants_reply())
+    }
+
+    /// Sends an encoded reply to a remote caller, and returns `sent` unless the caller is gone.
+    fn send_encoded(&mut self, reply: Result<Bytes, AskError>, sent: Sent) -> Sent {
+        if let Some(Reply::Remote(remote)) = self.reply.take() {
+            remote.send(reply);
+        }
+        // A remote caller does not report that it stopped waiting, but it stops at its deadline.
+        if self.options.is_expired(Instant::now()) { Sent::DeadLettered } else { sent }
+    }
+
+    fn send_error(&mut self, command: &str, error: AskError) -> Sent {
+        let sent = Sent::Rejected(Rejection::of(&error));
+        if self.is_remote() {
+            return self.send_encoded(Err(error), sent);
+        }
+        let Some(Reply::Local(reply)) = self.reply.take() else {
+            tracing::warn!(command, %error, "command sent without a waiting caller was rejected");
+            return sent;
+        };
+        reply.send(Err(error)).map_or(Sent::DeadLettered, |()| sent)
+    }
+}
+
+/// Returns an envelope to its caller in this process, if there is one.
+fn send_answered(reply: Option<Reply>, answered: Answered) -> Sent {
+    let Some(Reply::Local(reply)) = reply else { return Sent::Replied };
+    reply.send(Ok(answered)).map_or(Sent::DeadLettered, |()| Sent::Replied)
+}
+
+/// Takes the reply from an envelope that [`asked`] created with the same types.
+pub(crate) fn into_reply<E: Handle<C>, C: Command>(mut answered: Answered) -> C::Reply {
+    if let Some(Delivery::<E, C> { stage, .. }) = answered.0.downcast_mut()
+        && let Stage::Settled(reply) = mem::replace(stage, Stage::Empty)
+    {
+        return reply;
+    }
+    unreachable!("the envelope holds no reply to this command")
 }
 
 enum Stage<E: Handle<C>, C: Command> {
@@ -80,7 +142,8 @@ enum Stage<E: Handle<C>, C: Command> {
     Stashed(Box<dyn Redo<E, C::Reply>>),
     /// The command was handled; its reply needs the state after the events.
     Decided(ReplySource<E, C::Reply>),
-    Settled(Result<C::Reply, AskError>),
+    Settled(C::Reply),
+    Rejected(AskError),
     /// The reply for a remote caller, if it is known. A duplicate gets the original reply.
     Encoded(Option<Bytes>),
     /// A placeholder while user code runs. It remains if that code panics.
@@ -91,7 +154,7 @@ enum Stage<E: Handle<C>, C: Command> {
 pub(crate) fn asked<E: Handle<C>, C: Command>(
     command: C,
     options: Options,
-    reply: oneshot::Sender<Result<C::Reply, AskError>>,
+    reply: LocalReply,
 ) -> BoxEnvelope {
     Delivery::<E, C>::boxed(command, options, Some(Reply::Local(reply)))
 }
@@ -103,7 +166,7 @@ pub(crate) fn remote<E: Handle<C>, C: Command>(
     reply: RemoteReply,
 ) -> BoxEnvelope {
     options.arrived = Some(Instant::now());
-    Delivery::<E, C>::boxed(command, options, Some(Reply::RemoteReply(reply)))
+    Delivery::<E, C>::boxed(command, options, Some(Reply::Remote(reply)))
 }
 
 /// Wraps a command that has no caller waiting for a reply.
@@ -117,8 +180,8 @@ pub(crate) fn timed<E: Handle<C>, C: Command>(command: C) -> BoxEnvelope {
 }
 
 impl<E: Handle<C>, C: Command> Delivery<E, C> {
-    fn boxed(command: C, options: Options, reply: Option<Reply<C>>) -> BoxEnvelope {
-        Box::new(Self { stage: Stage::Fresh(command), options, reply })
+    fn boxed(command: C, options: Options, reply: Option<Reply>) -> BoxEnvelope {
+        Box::new(Self { stage: Stage::Fresh(command), caller: Caller { options, reply } })
     }
 
     fn decide(
@@ -144,7 +207,7 @@ impl<E: Handle<C>, C: Command> Envelope for Delivery<E, C> {
     }
 
     fn options(&self) -> &Options {
-        &self.options
+        &self.caller.options
     }
 
     fn handle(
@@ -169,22 +232,19 @@ impl<E: Handle<C>, C: Command> Envelope for Delivery<E, C> {
 
     fn settle(&mut self, state: &dyn DynState) {
         let state = state.typed::<E>();
-        match mem::replace(&mut self.stage, Stage::Empty) {
-            Stage::Decided(ReplySource::Ready(reply)) => self.stage = Stage::Settled(Ok(reply)),
-            Stage::Decided(ReplySource::From(reply)) => {
-                self.stage = Stage::Settled(Ok(reply(state)))
-            }
-            other => self.stage = other,
-        }
+        self.stage = match mem::replace(&mut self.stage, Stage::Empty) {
+            Stage::Decided(ReplySource::Ready(reply)) => Stage::Settled(reply),
+            Stage::Decided(ReplySource::From(reply)) => Stage::Settled(reply(state)),
+            other => other,
+        };
     }
 
     fn prepare_reply(&mut self) -> Result<(), CodecError> {
-        // The sender of a delivery does not always need the reply.
-        let is_wanted = self.options.origin.as_ref().is_none_or(|origin| origin.wants_reply());
-        if let (Stage::Settled(Ok(reply)), Some(Reply::RemoteReply(_))) = (&self.stage, &self.reply)
+        if let Stage::Settled(reply) = &self.stage
+            && self.caller.is_remote()
         {
             self.stage = Stage::Encoded(match encode_reply::<C>(reply) {
-                Err(error) if is_wanted => return Err(error),
+                Err(error) if self.caller.wants_reply() => return Err(error),
                 reply => reply.ok(),
             });
         }
@@ -194,11 +254,9 @@ impl<E: Handle<C>, C: Command> Envelope for Delivery<E, C> {
     fn encode_reply(&self) -> Result<Bytes, CodecError> {
         match &self.stage {
             Stage::Encoded(Some(reply)) => Ok(reply.clone()),
+            Stage::Settled(reply) if self.caller.is_remote() => encode_reply::<C>(reply),
             // A caller in this process receives the value itself, even if a retry could not.
-            Stage::Settled(Ok(reply)) if !matches!(self.reply, Some(Reply::RemoteReply(_))) => {
-                encode_local_reply::<C>(reply).map(|(bytes, _)| bytes)
-            }
-            Stage::Settled(Ok(reply)) => encode_reply::<C>(reply),
+            Stage::Settled(reply) => Ok(encode_local_reply::<C>(reply)?.0),
             _ => {
                 let reason = "the command has no reply yet".to_owned();
                 Err(CodecError::Encode { name: C::NAME.to_owned(), reason })
@@ -207,11 +265,10 @@ impl<E: Handle<C>, C: Command> Envelope for Delivery<E, C> {
     }
 
     fn recall(&mut self, reply: &[u8]) {
-        self.stage = match (decode_reply::<C>(reply), &self.reply) {
-            (Ok(_), Some(Reply::RemoteReply(_))) => {
-                Stage::Encoded(Some(Bytes::copy_from_slice(reply)))
-            }
-            (reply, _) => Stage::Settled(reply.map_err(AskError::RequestIdReused)),
+        self.stage = match decode_reply::<C>(reply) {
+            Ok(_) if self.caller.is_remote() => Stage::Encoded(Some(Bytes::copy_from_slice(reply))),
+            Ok(reply) => Stage::Settled(reply),
+            Err(error) => Stage::Rejected(AskError::RequestIdReused(error)),
         };
     }
 
@@ -220,39 +277,21 @@ impl<E: Handle<C>, C: Command> Envelope for Delivery<E, C> {
     }
 
     fn reject(&mut self, error: AskError) {
-        self.stage = Stage::Settled(Err(error));
+        self.stage = Stage::Rejected(error);
     }
 
-    fn send(self: Box<Self>) -> Option<Sent> {
-        // A remote caller does not report that it stopped waiting, but it stops at its deadline.
-        let is_late = || self.options.is_expired(Instant::now());
-        let reply_result = match self.stage {
-            Stage::Settled(reply_result) => reply_result,
-            Stage::Encoded(reply) => {
-                if let Some(Reply::RemoteReply(remote)) = self.reply {
-                    remote.send(Ok(reply.unwrap_or_default()));
-                }
-                return Some(if is_late() { Sent::DeadLettered } else { Sent::Replied });
-            }
+    fn send(mut self: Box<Self>) -> Option<Sent> {
+        if matches!(self.stage, Stage::Settled(_)) && !self.caller.is_remote() {
+            let reply = self.caller.reply.take();
+            return Some(send_answered(reply, Answered(self)));
+        }
+        let encoded = match mem::replace(&mut self.stage, Stage::Empty) {
+            // The reply of a command that has any effect is already encoded.
+            Stage::Settled(reply) => encode_reply::<C>(&reply).map_err(AskError::Codec),
+            Stage::Encoded(reply) => Ok(reply.unwrap_or_default()),
+            Stage::Rejected(error) => return Some(self.caller.send_error(C::NAME, error)),
             _ => return None,
         };
-        let sent = Sent::of(&reply_result);
-        match (self.reply, reply_result) {
-            (Some(Reply::Local(reply)), reply_result) => {
-                Some(reply.send(reply_result).map_or(Sent::DeadLettered, |()| sent))
-            }
-            (Some(Reply::RemoteReply(remote)), reply_result) => {
-                // The reply of a command that has any effect is already encoded.
-                let encode = |reply| encode_reply::<C>(&reply).map_err(AskError::Codec);
-                remote.send(reply_result.and_then(encode));
-                Some(if is_late() { Sent::DeadLettered } else { sent })
-            }
-            (None, Ok(_)) => Some(sent),
-            (None, Err(error)) => {
-                tracing::warn!(command = C::NAME, %error, "command sent without a waiting caller \
-                                                           was rejected");
-                Some(sent)
-            }
-        }
+        Some(self.caller.send_encoded(encoded, Sent::Replied))
     }
 }

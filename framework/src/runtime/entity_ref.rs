@@ -2,9 +2,8 @@
 
 use std::{any::TypeId, future::IntoFuture, marker::PhantomData, sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use duractor_journal::{Ack, EntityId, Env, NodeId, RequestId, Seq, Tenant, env::Entropy};
-use futures_util::{FutureExt, future::BoxFuture};
+use futures_util::future::BoxFuture;
 use tokio::{
     sync::oneshot,
     time::{Instant, sleep, timeout, timeout_at},
@@ -16,24 +15,22 @@ use crate::{
         command_set::check_known,
         context::{Kinds, SideEffectContext},
         effect::Handle,
-        envelope::{asked, unattended},
+        envelope::{asked, into_reply, unattended},
         erased_effect::Options,
         error::AskError,
         event_sourced::EventSourced,
         metadata::Metadata,
         pending_work::PendingWork,
-        system_state::is_reserved,
     },
     runtime::{
-        all_voters,
         dispatch::await_reply,
         history::{RecordedEvent, Records, read, read_with_metadata, records},
         mailbox::{EntityRegistry, Mailbox},
         remote_inspect,
         replica_cache::ReplicaRead,
+        sending::{Destination, join_current_trace, send_in_background},
     },
-    sharding::router::{Outgoing, Route, Router, Unattended},
-    support::task::{begin, deadline, deadline_from},
+    support::task::deadline,
 };
 
 /// The delay between attempts to confirm that this node has the newest events.
@@ -185,7 +182,7 @@ impl<E: EventSourced> EntityRef<E> {
         let away = self.kind.shared.router.as_ref().filter(|_| !self.kind.owns(shard));
         let Some(router) = away else {
             let mut options = Options::default();
-            join_current_trace(&self.kind, E::KIND, &mut options);
+            join_current_trace(&self.kind, &self.id, &mut options);
             return Ok(self.kind.offer(&self.id, unattended::<E, C>(command, options))?);
         };
         let unattended = router.unattended()?;
@@ -352,12 +349,6 @@ impl<E: EventSourced> EntityRef<E> {
     }
 }
 
-/// Adds the caller's trace context to a command for one of the application's entities.
-fn join_current_trace(registry: &EntityRegistry, kind: &str, options: &mut Options) {
-    let tracer = registry.shared.tracer.as_ref().filter(|_| !is_reserved(kind));
-    options.metadata.join_current_trace(tracer);
-}
-
 /// Generates a random, unique request id.
 pub(crate) fn generate_request_id(entropy: &dyn Entropy) -> Option<RequestId> {
     // Cannot fail: the id is neither empty nor too long.
@@ -506,21 +497,8 @@ impl<E: Handle<C>, C: Command> IntoFuture for Ask<E, C> {
         if let Err(error) = self.entity.admit() {
             return Box::pin(std::future::ready(Err(error)));
         }
-        let Ask { entity: EntityRef { kind, id, .. }, command, timeout, mut options } = self;
-        let deadline = deadline_from(*options.arrived.insert(Instant::now()), timeout);
-        options.deadline = Some(deadline);
-        join_current_trace(&kind, E::KIND, &mut options);
-        if let Some(router) = kind.shared.router.clone() {
-            return Routed::begin::<E, C>(kind, router, id, command, (options, deadline));
-        }
-        let sent = offer::<E, C>(&kind, &id, command, options);
-        Box::pin(async move {
-            let reply = match sent {
-                Ok(sent) => await_reply(sent, &id, deadline).await,
-                Err(error) => Err(error),
-            };
-            reply.inspect_err(|error| kind.shared.counters.ask_failed(error))
-        })
+        let Ask { entity: EntityRef { kind, id, .. }, command, timeout, options } = self;
+        Destination::new(kind, id, options, timeout).send::<E, C>(command)
     }
 }
 
@@ -573,121 +551,9 @@ impl<E: Handle<C>, C: Command> IntoFuture for AskStale<E, C> {
             let Ok(revision) = timeout_at(deadline, read_done).await else {
                 return Err(AskError::Timeout { entity: id });
             };
-            Ok(Stale { reply: await_reply(receiver, &id, deadline).await?, revision })
+            let answered = await_reply(receiver, &id, deadline).await?;
+            Ok(Stale { reply: into_reply::<E, C>(answered), revision })
         })
-    }
-}
-
-/// Sends a command in the background and logs any failure.
-pub(crate) fn send_in_background<C: Command>(
-    entity: EntityId,
-    sent: BoxFuture<'static, Result<C::Reply, AskError>>,
-    unattended: Unattended,
-) {
-    let sent = async move {
-        let _unattended = unattended;
-        if let Err(error) = sent.await {
-            tracing::warn!(%entity, command = C::NAME, %error, "command sent with `tell` failed");
-        }
-    };
-    begin(sent.boxed());
-}
-
-type ReplyReceiver<C> = oneshot::Receiver<Result<<C as Command>::Reply, AskError>>;
-
-/// Puts a command in its entity's mailbox on this node.
-fn offer<E: Handle<C>, C: Command>(
-    kind: &Arc<EntityRegistry>,
-    id: &EntityId,
-    command: C,
-    options: Options,
-) -> Result<ReplyReceiver<C>, AskError> {
-    check_known::<E, C>()?;
-    let (reply, reply_result) = oneshot::channel();
-    kind.offer(id, asked::<E, C>(command, options, reply))?;
-    Ok(reply_result)
-}
-
-/// A command that is being routed to its shard's leader in a cluster.
-struct Routed {
-    kind: Arc<EntityRegistry>,
-    id: EntityId,
-    payload: Bytes,
-    options: Options,
-    deadline: Instant,
-    way: Route,
-}
-
-impl Routed {
-    /// Starts routing. If this node runs the entity, the command is enqueued immediately to
-    /// preserve command order.
-    fn begin<E: Handle<C>, C: Command>(
-        kind: Arc<EntityRegistry>,
-        router: Arc<Router>,
-        id: EntityId,
-        command: C,
-        (options, deadline): (Options, Instant),
-    ) -> BoxFuture<'static, Result<C::Reply, AskError>> {
-        let shard = kind.shared.map.of(&id);
-        let payload = command.encode();
-        // Reject an unencodable command even locally, so that an encoding error always means that
-        // it was not executed.
-        let here = payload.is_ok() && kind.owns(shard);
-        let first = here.then(|| offer::<E, C>(&kind, &id, command, options.clone()));
-        Box::pin(async move {
-            check_known::<E, C>()?;
-            let payload = payload.map_err(AskError::Codec)?;
-            // Without a deduplication window, a retry is executed again. The framework's own
-            // entities need no window.
-            let deduplicates = kind.settings().dedup_count > 0 || is_reserved(E::KIND);
-            let repeatable = options.request_id.is_some() && deduplicates;
-            let way = Route::new(Some(router), shard, repeatable, deadline);
-            Self { kind, id, payload, options, deadline, way }.run::<E, C>(first).await
-        })
-    }
-
-    async fn run<E: Handle<C>, C: Command>(
-        mut self,
-        mut first: Option<Result<ReplyReceiver<C>, AskError>>,
-    ) -> Result<C::Reply, AskError> {
-        loop {
-            let result = match first.take() {
-                Some(sent) => self.here::<C>(sent).await,
-                None => self.retry::<E, C>().await,
-            };
-            match result {
-                Ok(reply) => return Ok(reply),
-                Err(error) => {
-                    let shared = &self.kind.shared;
-                    let retry = self.way.failed(error, || shared.closed_error()).await;
-                    retry.inspect_err(|error| shared.counters.ask_failed(error))?;
-                }
-            }
-        }
-    }
-
-    async fn here<C: Command>(
-        &mut self,
-        sent: Result<ReplyReceiver<C>, AskError>,
-    ) -> Result<C::Reply, AskError> {
-        self.way.try_local();
-        let reply = await_reply(sent?, &self.id, self.deadline).await?;
-        if self.options.ack == Ack::All {
-            all_voters::wait(&self.kind.shared, &self.id, self.deadline).boxed().await?;
-        }
-        Ok(reply)
-    }
-
-    /// Makes another attempt on the node that currently runs the entity.
-    async fn retry<E: Handle<C>, C: Command>(&mut self) -> Result<C::Reply, AskError> {
-        self.way.set_shard(self.kind.shared.map.of(&self.id));
-        if self.kind.owns(self.way.shard()) {
-            let command = C::decode(C::VERSION, &self.payload).map_err(AskError::Codec)?;
-            let sent = offer::<E, C>(&self.kind, &self.id, command, self.options.clone());
-            return self.here::<C>(sent).await;
-        }
-        let outgoing = Outgoing::of::<C>(&self.id, &self.payload, &self.options);
-        self.way.ask::<C>(&outgoing, self.kind.known_leader(self.way.shard())).await
     }
 }
 

@@ -31,6 +31,7 @@ pub(crate) mod recent_commands;
 pub(crate) mod registry;
 pub(crate) mod remote_inspect;
 pub(crate) mod replica_cache;
+pub(crate) mod sending;
 pub(crate) mod service;
 pub(crate) mod split;
 pub(crate) mod supervisor;

@@ -14,6 +14,7 @@ use serde::de::{
     self, DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, IntoDeserializer, MapAccess,
     SeqAccess, VariantAccess, Visitor,
 };
+use xxhash_rust::xxh3::Xxh3;
 
 use super::{
     model::Type,
@@ -362,13 +363,21 @@ impl Parts<'_> {
     ) -> Result<K::Value, Stop> {
         let key = seed.deserialize(name.into_deserializer())?;
         // Serde's derive maps all names of a member to the same variant of a private enum.
-        let is_derived = type_name::<K::Value>().ends_with("__Field");
-        if is_derived && self.next.is_some_and(|(_, rest)| rest.is_empty()) {
-            let mut hasher = xxhash_rust::xxh3::Xxh3::new();
-            discriminant(&key).hash(&mut hasher);
+        self.note_member(type_name::<K::Value>(), &|hasher| discriminant(&key).hash(hasher));
+        Ok(key)
+    }
+
+    fn note_member(&mut self, key_type: &str, hash: &dyn Fn(&mut Xxh3)) {
+        if key_type.ends_with("__Field") && self.next.is_some_and(|(_, rest)| rest.is_empty()) {
+            let mut hasher = Xxh3::new();
+            hash(&mut hasher);
             self.attempt.member = Some(hasher.finish());
         }
-        Ok(key)
+    }
+
+    /// Returns the part that holds the value of the current key.
+    fn value_index(&self) -> usize {
+        self.next.filter(|_| self.name().is_some()).map_or(1, |(step, _)| step.index)
     }
 }
 
@@ -379,7 +388,8 @@ impl<'de> SeqAccess<'de> for Parts<'_> {
         &mut self,
         seed: T,
     ) -> Result<Option<T::Value>, Stop> {
-        self.advance().map(|at| seed.deserialize(self.part(at))).transpose()
+        let Some(at) = self.advance() else { return Ok(None) };
+        Ok(Some(seed.deserialize(self.part(at))?))
     }
 }
 
@@ -399,8 +409,7 @@ impl<'de> MapAccess<'de> for Parts<'_> {
     }
 
     fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, Stop> {
-        let index = self.next.filter(|_| self.name().is_some()).map_or(1, |(step, _)| step.index);
-        seed.deserialize(self.part(index))
+        seed.deserialize(self.part(self.value_index()))
     }
 
     /// Reaches the value without building a key.

@@ -4,7 +4,7 @@
 //! positions than it reads. This module compares the names that a value writes with the type's
 //! shape, which holds the names that it reads. It also counts the value's [levels](nesting).
 
-use std::{any::TypeId, fmt, sync::LazyLock};
+use std::{any::TypeId, fmt, ops::ControlFlow, sync::LazyLock};
 
 use dashmap::DashMap;
 use serde::{
@@ -41,29 +41,55 @@ impl ser::Error for Mismatch {
     }
 }
 
-type Checked = Result<(), Mismatch>;
+pub(crate) type Checked = Result<(), Mismatch>;
 type Started<'a> = Result<Parts<'a>, Mismatch>;
 /// The name of a type, variant or field.
 type Name = &'static str;
 
+/// A serializable value with its type erased. Only its implementation is compiled for each type.
+pub(crate) trait Walked {
+    fn walk(&self, walk: &mut Walk, depth: usize) -> Checked;
+}
+
+impl<T: Serialize> Walked for T {
+    fn walk(&self, walk: &mut Walk, depth: usize) -> Checked {
+        walk.value(&walk.shape.root, depth, self)
+    }
+}
+
+/// The identity of a type, and the means to trace its shape.
+#[derive(Clone, Copy)]
+pub(crate) struct TracedType {
+    pub(crate) id: TypeId,
+    entry: Entry,
+}
+
+impl TracedType {
+    pub(crate) const fn of<T: DeserializeOwned + 'static>() -> Self {
+        Self { id: TypeId::of::<T>(), entry: entry::<T> }
+    }
+}
+
+/// Receives a decoded value.
+pub(crate) type Inspect<'a> = &'a mut dyn FnMut(&dyn Walked);
+
 /// Checks a value that may have `depth` levels. `read_back` decodes it, and is called only if the
 /// names are inconclusive. `has_failed` means that the value could not be serialized, and that the
 /// cause is wanted.
-pub(crate) fn verify<T>(
-    value: &T,
+pub(crate) fn verify(
+    value: &dyn Walked,
+    ty: TracedType,
     depth: usize,
     has_failed: bool,
-    read_back: impl FnOnce() -> Option<T>,
-) -> Checked
-where
-    T: Serialize + DeserializeOwned + 'static,
-{
-    let Some(shape) = shape_to_check(TypeId::of::<T>(), entry::<T>) else { return Ok(()) };
-    let walk = |value: &T| walk(shape, value, depth, has_failed);
+    read_back: &dyn Fn(Inspect<'_>),
+) -> Checked {
+    let Some(shape) = shape_to_check(ty.id, ty.entry) else { return Ok(()) };
+    let walk = |value: &dyn Walked| walk(shape, value, depth, has_failed);
     // A variant that is unknown to the reader was either skipped, or renamed in one direction only.
     let mut foreign = walk(value)?;
     let Some(&first) = foreign.first() else { return Ok(()) };
-    let mut again = read_back().and_then(|value| walk(&value).ok()).unwrap_or_default();
+    let mut again = Vec::new();
+    read_back(&mut |value| again = walk(value).unwrap_or_default());
     foreign.sort_unstable();
     again.sort_unstable();
     if foreign == again {
@@ -75,22 +101,22 @@ where
 }
 
 /// Returns whether a value has more than `depth` levels.
-pub(crate) fn is_deeper_than<T: Serialize + ?Sized>(value: &T, depth: usize) -> bool {
+pub(crate) fn is_deeper_than(value: &dyn Walked, depth: usize) -> bool {
     static UNKNOWN: LazyLock<Shape> = LazyLock::new(Shape::unknown);
     matches!(walk(&UNKNOWN, value, depth, false), Err(Mismatch::TooDeep))
 }
 
 /// Checks a value against a shape. Returns the variants whose names the type does not read.
-fn walk<T: Serialize + ?Sized>(
+fn walk(
     shape: &'static Shape,
-    value: &T,
+    value: &dyn Walked,
     depth: usize,
     has_failed: bool,
 ) -> Result<Vec<Name>, Mismatch> {
     let mut walked = Ok(Vec::new());
     nesting::retry(&mut |stack| {
         let mut walk = Walk { shape, has_failed, stack, had_stack: true, foreign: Vec::new() };
-        walked = match walk.value(&shape.root, depth, value) {
+        walked = match value.walk(&mut walk, depth) {
             Ok(()) => Ok(walk.foreign),
             Err(mismatch) => Err(mismatch),
         };
@@ -112,7 +138,7 @@ fn shape_to_check(id: TypeId, entry: Entry) -> Option<&'static Shape> {
     *SHAPES.entry(id).or_insert_with(|| is_risky.then(|| &*Box::leak(Box::new(shape))))
 }
 
-struct Walk {
+pub(crate) struct Walk {
     shape: &'static Shape,
     has_failed: bool,
     stack: Stack,
@@ -127,12 +153,21 @@ impl Walk {
     where
         T: Serialize + ?Sized,
     {
-        match self.shape.resolve(ty) {
-            Type::Any => Err(not_self_describing(std::any::type_name::<T>())),
+        match self.enter(ty, levels, std::any::type_name::<T>()) {
+            ControlFlow::Continue(serializer) => value.serialize(serializer),
+            ControlFlow::Break(checked) => checked,
+        }
+    }
+
+    /// Returns the serializer for a value of the Rust type `name`, unless the result is known.
+    #[inline]
+    fn enter(&mut self, ty: &'static Type, levels: usize, name: &str) -> ControlFlow<Checked, Value<'_>> {
+        ControlFlow::Break(match self.shape.resolve(ty) {
+            Type::Any => Err(not_self_describing(name)),
             Type::Json if !self.has_failed => Ok(()),
             _ if !self.has_stack() => Err(Mismatch::TooDeep),
-            ty => value.serialize(Value { walk: self, ty, levels }),
-        }
+            ty => return ControlFlow::Continue(Value { walk: self, ty, levels }),
+        })
     }
 
     #[inline]

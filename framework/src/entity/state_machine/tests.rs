@@ -8,7 +8,7 @@ use crate::{
     codec::{CodecError, Schema, command::Command, event::Event},
     entity::{
         effect::{Effect, Handle, Persist},
-        envelope::asked,
+        envelope::{Answered, asked, into_reply},
         erased::{erase, erase_state},
         erased_effect::Options,
         event_sourced::EventSourced,
@@ -105,7 +105,14 @@ struct Harness {
     rules: Rules,
 }
 
-type ReplyReceiver = oneshot::Receiver<Result<u64, AskError>>;
+/// The channel of a command's reply, and the function that restores its type.
+struct ReplyReceiver(oneshot::Receiver<Result<Answered, AskError>>, fn(Answered) -> u64);
+
+impl ReplyReceiver {
+    fn try_recv(&mut self) -> Result<Result<u64, AskError>, oneshot::error::TryRecvError> {
+        self.0.try_recv().map(|reply| reply.map(self.1))
+    }
+}
 
 impl Harness {
     fn new() -> Self {
@@ -121,7 +128,8 @@ impl Harness {
     {
         let (reply, reply_result) = oneshot::channel();
         let envelope = asked::<Sum, C>(command, options, reply);
-        (self.core.command(&self.rules, Timestamp(7), envelope).0, reply_result)
+        let reply = ReplyReceiver(reply_result, into_reply::<Sum, C>);
+        (self.core.command(&self.rules, Timestamp(7), envelope).0, reply)
     }
 
     fn add(&mut self, by: u8) -> (PendingBatch, ReplyReceiver) {

@@ -1,0 +1,226 @@
+//! Sending a caller's command: to a mailbox on this node, or to the node that runs its entity.
+//!
+//! Every pair of an entity and a command instantiates the generic functions here, so they only
+//! convert between the command's types and the code that is compiled once.
+
+use std::{future::ready, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use duractor_journal::{Ack, EntityId, Member};
+use futures_util::{FutureExt, future::BoxFuture};
+use tokio::{sync::oneshot, time::Instant};
+
+use crate::{
+    codec::{CodecError, Schema, command::Command},
+    entity::{
+        command_set::check_known,
+        effect::Handle,
+        envelope::{Answered, LocalReply, asked, into_reply},
+        erased_effect::{BoxEnvelope, Options},
+        error::AskError,
+        system_state::is_reserved,
+    },
+    runtime::{all_voters, dispatch::await_reply, mailbox::EntityRegistry},
+    sharding::router::{Outgoing, Route, Router, Unattended, decode_remote_reply},
+    support::task::{begin, deadline_from},
+};
+
+type ReplyFuture<C> = BoxFuture<'static, Result<<C as Command>::Reply, AskError>>;
+/// The result of putting a command in a mailbox.
+type Offered = Result<oneshot::Receiver<Result<Answered, AskError>>, AskError>;
+/// Puts an encoded command in an envelope.
+type Reopen = fn(&[u8], Options, LocalReply) -> Result<BoxEnvelope, CodecError>;
+
+/// The receiver of a command, and its caller's options.
+pub(super) struct Destination {
+    kind: Arc<EntityRegistry>,
+    id: EntityId,
+    options: Options,
+    deadline: Instant,
+}
+
+impl Destination {
+    pub(super) fn new(
+        kind: Arc<EntityRegistry>,
+        id: EntityId,
+        mut options: Options,
+        timeout: Duration,
+    ) -> Self {
+        let deadline = deadline_from(*options.arrived.insert(Instant::now()), timeout);
+        options.deadline = Some(deadline);
+        join_current_trace(&kind, &id, &mut options);
+        Self { kind, id, options, deadline }
+    }
+
+    /// Sends the command, and returns a future that waits for the reply. If this node runs the
+    /// entity, the command is enqueued immediately to preserve command order.
+    pub(super) fn send<E: Handle<C>, C: Command>(mut self, command: C) -> ReplyFuture<C> {
+        let known = check_known::<E, C>();
+        let Some(router) = self.kind.shared.router.clone() else {
+            let (reply, receiver) = oneshot::channel();
+            let envelope = asked::<E, C>(command, std::mem::take(&mut self.options), reply);
+            let offered = self.offer(known, envelope, receiver);
+            let Self { kind, id, deadline, .. } = self;
+            return Box::pin(async move {
+                receive::<E, C>(wait(offered, &id, deadline).await, &kind)
+            });
+        };
+        // Reject an unencodable command even locally, so that an encoding error always means that
+        // it was not executed.
+        let encoded = (C::schema(), command.encode());
+        let mut routed = match Routed::new(self, router, known, encoded, reopen::<E, C>) {
+            Ok(routed) => routed,
+            Err(error) => return Box::pin(ready(Err(error))),
+        };
+        if routed.is_here() {
+            let (reply, receiver) = oneshot::channel();
+            let envelope = asked::<E, C>(command, routed.to.options.clone(), reply);
+            routed.first = Some(routed.to.offer(Ok(()), envelope, receiver));
+        }
+        Box::pin(async move { receive::<E, C>(routed.run().await, &routed.to.kind) })
+    }
+
+    /// Puts a command in its entity's mailbox on this node, if the entity's kind knows it.
+    fn offer(
+        &self,
+        known: Result<(), AskError>,
+        envelope: BoxEnvelope,
+        receiver: oneshot::Receiver<Result<Answered, AskError>>,
+    ) -> Offered {
+        known?;
+        self.kind.offer(&self.id, envelope)?;
+        Ok(receiver)
+    }
+}
+
+/// Adds the caller's trace context to a command for one of the application's entities.
+pub(super) fn join_current_trace(kind: &EntityRegistry, id: &EntityId, options: &mut Options) {
+    let tracer = kind.shared.tracer.as_ref().filter(|_| !is_reserved(id.kind()));
+    options.metadata.join_current_trace(tracer);
+}
+
+fn reopen<E: Handle<C>, C: Command>(
+    payload: &[u8],
+    options: Options,
+    reply: LocalReply,
+) -> Result<BoxEnvelope, CodecError> {
+    Ok(asked::<E, C>(C::decode(C::VERSION, payload)?, options, reply))
+}
+
+/// A reply with its type erased.
+enum Received {
+    Local(Answered),
+    Remote(Member, Bytes),
+}
+
+/// Restores the type of a reply, and counts a failure.
+fn receive<E: Handle<C>, C: Command>(
+    received: Result<Received, AskError>,
+    kind: &EntityRegistry,
+) -> Result<C::Reply, AskError> {
+    let reply = match received {
+        Ok(Received::Local(answered)) => Ok(into_reply::<E, C>(answered)),
+        Ok(Received::Remote(node, reply)) => decode_remote_reply::<C>((node, reply)),
+        Err(error) => Err(error),
+    };
+    if let Err(error) = &reply {
+        kind.shared.counters.ask_failed(error);
+    }
+    reply
+}
+
+async fn wait(offered: Offered, id: &EntityId, deadline: Instant) -> Result<Received, AskError> {
+    await_reply(offered?, id, deadline).await.map(Received::Local)
+}
+
+/// A command that is being routed to its shard's leader in a cluster.
+struct Routed {
+    to: Destination,
+    schema: Schema,
+    payload: Bytes,
+    reopen: Reopen,
+    way: Route,
+    /// The first attempt, if it was made on this node.
+    first: Option<Offered>,
+}
+
+impl Routed {
+    fn new(
+        to: Destination,
+        router: Arc<Router>,
+        known: Result<(), AskError>,
+        (schema, payload): (Schema, Result<Bytes, CodecError>),
+        reopen: Reopen,
+    ) -> Result<Self, AskError> {
+        known?;
+        let payload = payload.map_err(AskError::Codec)?;
+        // Without a deduplication window, a retry is executed again. The framework's own entities
+        // need no window.
+        let deduplicates = to.kind.settings().dedup_count > 0 || is_reserved(to.id.kind());
+        let repeatable = to.options.request_id.is_some() && deduplicates;
+        let way = Route::new(Some(router), to.kind.shared.map.of(&to.id), repeatable, to.deadline);
+        Ok(Self { to, schema, payload, reopen, way, first: None })
+    }
+
+    fn is_here(&self) -> bool {
+        self.to.kind.owns(self.way.shard())
+    }
+
+    async fn run(&mut self) -> Result<Received, AskError> {
+        loop {
+            let result = match self.first.take() {
+                Some(offered) => self.here(offered).await,
+                None => self.retry().await,
+            };
+            match result {
+                Ok(reply) => return Ok(reply),
+                Err(error) => self.way.failed(error, || self.to.kind.shared.closed_error()).await?,
+            }
+        }
+    }
+
+    async fn here(&mut self, offered: Offered) -> Result<Received, AskError> {
+        self.way.try_local();
+        let Destination { kind, id, options, deadline } = &self.to;
+        let reply = wait(offered, id, *deadline).await?;
+        if options.ack == Ack::All {
+            all_voters::wait(&kind.shared, id, *deadline).boxed().await?;
+        }
+        Ok(reply)
+    }
+
+    /// Makes another attempt on the node that currently runs the entity.
+    async fn retry(&mut self) -> Result<Received, AskError> {
+        let Destination { kind, id, options, .. } = &self.to;
+        self.way.set_shard(kind.shared.map.of(id));
+        if self.is_here() {
+            let (reply, receiver) = oneshot::channel();
+            let envelope = (self.reopen)(&self.payload, options.clone(), reply);
+            let offered = self.to.offer(Ok(()), envelope.map_err(AskError::Codec)?, receiver);
+            return self.here(offered).await;
+        }
+        let Schema { name: command, version } = self.schema;
+        let outgoing = Outgoing { entity: id, command, version, payload: &self.payload, options };
+        let believed = kind.known_leader(self.way.shard());
+        let (node, reply) = self.way.try_remote(&outgoing, believed).await?;
+        Ok(Received::Remote(node, reply))
+    }
+}
+
+/// Sends a command in the background and logs any failure.
+pub(crate) fn send_in_background<C: Command>(
+    entity: EntityId,
+    sent: ReplyFuture<C>,
+    unattended: Unattended,
+) {
+    fn log(entity: &EntityId, command: &str, error: &AskError) {
+        tracing::warn!(%entity, command, %error, "command sent with `tell` failed");
+    }
+
+    begin(Box::pin(async move {
+        let _unattended = unattended;
+        if let Err(error) = sent.await {
+            log(&entity, C::NAME, &error);
+        }
+    }));
+}
