@@ -52,8 +52,7 @@ pub(crate) fn verify_frames(
     salt: u64,
     range: Range<u64>,
 ) -> Result<(u64, u64), JournalError> {
-    let len = file.len().map_err(|e| JournalError::read(path, &e))?;
-    let mut window = Window { path, file, len, start: 0, bytes: Vec::new() };
+    let mut window = Window::new(path, file)?;
     let mut at = range.start;
     let mut frames = 0;
     while at < range.end {
@@ -116,8 +115,7 @@ pub(crate) fn scan(
     tail: Tail,
 ) -> Result<Scanned, JournalError> {
     let (salt, start) = (framing.salt, framing.start());
-    let len = file.len().map_err(|e| JournalError::read(path, &e))?;
-    let mut window = Window { path, file, len, start: 0, bytes: Vec::new() };
+    let mut window = Window::new(path, file)?;
     let mut chain = Chain(start);
     let mut scanned = Scanned { start, end: start, last_commit: start, ..Scanned::default() };
     let mut open = None;
@@ -315,9 +313,16 @@ struct Window<'a> {
     len: u64,
     start: u64,
     bytes: Vec<u8>,
+    /// The file is known to have only zeros from this offset on.
+    zeros_from: u64,
 }
 
-impl Window<'_> {
+impl<'a> Window<'a> {
+    fn new(path: &'a Path, file: &'a dyn DiskFile) -> Result<Self, JournalError> {
+        let len = file.len().map_err(|e| JournalError::read(path, &e))?;
+        Ok(Self { path, file, len, start: 0, bytes: Vec::new(), zeros_from: len })
+    }
+
     /// Returns the bytes from `offset` on, including the whole frame that the header there
     /// describes. Returns fewer at the end of the file.
     fn frame_at(&mut self, offset: u64) -> Result<&[u8], JournalError> {
@@ -334,7 +339,11 @@ impl Window<'_> {
         let have = self.start + self.bytes.len() as u64;
         if offset < self.start || (offset + wanted as u64 > have && have < self.len) {
             let n = WINDOW_BYTES.max(wanted).min(self.len.saturating_sub(offset) as usize);
-            self.bytes.resize(n, 0);
+            // Growing with `resize` is a loop over the bytes in unoptimized builds.
+            if n > self.bytes.len() {
+                self.bytes = vec![0; n];
+            }
+            self.bytes.truncate(n);
             let read = self.file.read_exact_at(offset, &mut self.bytes);
             read.map_err(|e| JournalError::read(self.path, &e))?;
             self.start = offset;
@@ -343,9 +352,10 @@ impl Window<'_> {
         Ok(self.bytes.get(from..).unwrap_or(&[]))
     }
 
-    /// Returns the offset of the first non-zero byte at or after `offset`.
-    fn next_nonzero(&mut self, mut offset: u64) -> Result<Option<u64>, JournalError> {
-        while offset < self.len {
+    /// Returns the offset of the first non-zero byte at or after `from`.
+    fn next_nonzero(&mut self, from: u64) -> Result<Option<u64>, JournalError> {
+        let mut offset = from;
+        while offset < self.zeros_from {
             let bytes = self.at_least(offset, 1)?;
             let zeros = leading_zeros(bytes);
             let all = bytes.len();
@@ -354,12 +364,34 @@ impl Window<'_> {
                 return Ok(Some(offset));
             }
         }
+        self.zeros_from = self.zeros_from.min(from);
         Ok(None)
     }
 }
 
-/// Counts leading zero bytes, 16 at a time.
+/// Counts leading zero bytes. Most of a segment is unwritten, and comparing whole blocks is a call
+/// to `memcmp`, which is fast in unoptimized builds too.
 fn leading_zeros(bytes: &[u8]) -> usize {
-    let whole = bytes.chunks_exact(16).take_while(|chunk| **chunk == [0; 16]).count() * 16;
-    whole + bytes[whole..].iter().take_while(|byte| **byte == 0).count()
+    let mut count = 0;
+    for zeros in [&[0; 4096][..], &[0; 16], &[0]] {
+        while bytes[count..].starts_with(zeros) {
+            count += zeros.len();
+        }
+    }
+    count
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_set_bit_is_found_at_any_offset() {
+        let mut bytes = vec![0; 2 * 4096 + 37];
+        for at in 0..bytes.len() {
+            bytes[at] = 1;
+            assert_eq!((leading_zeros(&bytes), leading_zeros(&bytes[..at])), (at, at));
+            bytes[at] = 0;
+        }
+    }
 }
