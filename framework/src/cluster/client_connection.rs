@@ -31,7 +31,7 @@ use crate::{
     net::link::{Certificates, random_client_id},
     support::{
         locks::lock,
-        task::{AbortOnDrop, until},
+        task::{AbortOnDrop, spawn, until},
     },
 };
 
@@ -123,7 +123,7 @@ impl ClientConnection {
             .gate
             .listen(Channel::Cluster, Arc::new(MemberListReceiver(Arc::downgrade(&connection))));
         let discovery_task =
-            tokio::spawn(find(Arc::downgrade(&connection), (config.clone(), env), discovery));
+            spawn(Box::pin(find(Arc::downgrade(&connection), (config.clone(), env), discovery)));
         *lock(&connection.discovery_task) = Some(AbortOnDrop::new(&discovery_task));
 
         let after_ms = config.timing.join_timeout_ms;

@@ -38,7 +38,7 @@ use crate::{
         wakeups::{WakeupIndex, Wakeups, empty_index_epoch, run_wakeups},
     },
     sharding::router::Host,
-    support::task::AbortOnDrop,
+    support::task::{AbortOnDrop, spawn},
 };
 
 /// The interval between sweeps for idle entities. It is reduced if an idle timeout is short.
@@ -164,8 +164,9 @@ pub(super) async fn assemble(
     if let Some(router) = &shared.router {
         router.host(host);
     }
-    let watcher_task = AbortOnDrop::new(&tokio::spawn(watcher.run()));
-    let follow_keys = |keyring: &Keyring| tokio::spawn(keyring.clone().follow(shared.env.clone()));
+    let watcher_task = AbortOnDrop::new(&spawn(Box::pin(watcher.run())));
+    let follow_keys =
+        |keyring: &Keyring| spawn(Box::pin(keyring.clone().follow(shared.env.clone())));
     let key_task = shared.keyring.as_ref().map(|keyring| AbortOnDrop::new(&follow_keys(keyring)));
     for task in std::iter::once(watcher_task).chain(startup.tasks.drain(..)).chain(key_task) {
         keep(&root, task)?;
@@ -206,7 +207,7 @@ async fn start_wakeups(
     let of_node = wakeups.clone();
     let start = move |shard, empty_epoch| {
         let task = run_wakeups(node.clone(), of_node.clone(), shard, empty_epoch);
-        AbortOnDrop::new(&tokio::spawn(task))
+        AbortOnDrop::new(&spawn(Box::pin(task)))
     };
     let shards = shared.map.count();
     for shard in (0..shards).map(ShardId) {

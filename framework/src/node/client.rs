@@ -35,7 +35,10 @@ use crate::{
         event_sourced::EventSourced, metadata::Metadata, trace::Tracer,
     },
     net::link::Certificates,
-    runtime::{entity_ref::{ask_options, generate_request_id}, sending::send_in_background},
+    runtime::{
+        entity_ref::{ask_options, generate_request_id},
+        sending::send_in_background,
+    },
     services::{
         query::keys::{Keys, REQUEST_TIMEOUT, Search},
         schemas::client::ClientShapes,

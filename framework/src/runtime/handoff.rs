@@ -24,6 +24,7 @@ use crate::{
         split::SplitRules,
     },
     sharding::{router::MAX_PRELOAD, singleton_tracker::Ending},
+    support::task::spawn,
 };
 
 /// The time within which the journal reports the new leader after a handoff.
@@ -166,11 +167,11 @@ impl Drop for Handoff {
             return;
         };
         let stays = self.stays;
-        tokio::spawn(async move {
+        spawn(Box::pin(async move {
             if !stays {
                 sleep(LEADER_REPORT_DELAY).await;
             }
             shared.notify_watcher(OwnershipMessage::HandoffEnded { number, shard });
-        });
+        }));
     }
 }

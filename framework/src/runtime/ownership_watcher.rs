@@ -14,7 +14,7 @@ use crate::{
     entity::error::{AskError, has_stopped},
     runtime::node_context::{AllKinds, NodeContext, OwnershipMessage},
     sharding::ownership::ShardOwnership,
-    support::task::{AbortOnDrop, Backoff},
+    support::task::{AbortOnDrop, Backoff, spawn},
 };
 
 /// How long node startup waits for a shard's initial ownership, and for a claim. After that,
@@ -149,7 +149,7 @@ impl OwnershipWatcher {
             self.expect_outcomes(shard, epoch);
         }
         let shared = self.shared.clone();
-        tokio::spawn(async move {
+        spawn(Box::pin(async move {
             if let Some(shard) = shared.shard(shard)
                 && timeout(HANDOFF_TIMEOUT, shard.hold.empty()).await.is_err()
             {
@@ -160,7 +160,7 @@ impl OwnershipWatcher {
             }
             // The requester may have stopped waiting.
             let _ = done.send(());
-        });
+        }));
     }
 
     fn hold(&self, shard: ShardId) -> Option<&ShardOwnership> {
@@ -219,7 +219,7 @@ impl OwnershipWatcher {
     fn ended(&self, shard: ShardId, epoch: Term) {
         let (shared, kinds, eviction_lock) =
             (self.shared.clone(), self.kinds.clone(), self.eviction_lock.clone());
-        tokio::spawn(async move {
+        spawn(Box::pin(async move {
             let guard = eviction_lock.lock().await;
             // If the shard was regained meanwhile, keep queued commands for the next incarnations.
             let reject = shared.shard(shard).and_then(|shard| shard.hold.check().err());
@@ -228,7 +228,7 @@ impl OwnershipWatcher {
             for kind in kinds.iter() {
                 kind.evict_gradually(shard).await;
             }
-        });
+        }));
         self.expect_outcomes(shard, epoch);
     }
 
@@ -244,7 +244,7 @@ impl OwnershipWatcher {
     /// writes, then evicts the idle ones too.
     fn expect_outcomes(&self, shard: ShardId, epoch: Term) {
         let (shared, kinds) = (self.shared.clone(), self.kinds.clone());
-        tokio::spawn(async move {
+        spawn(Box::pin(async move {
             sleep(OUTCOME_TIMEOUT).await;
             if let Some(shard) = shared.shard(shard) {
                 shard.hold.give_up_on(epoch);
@@ -253,19 +253,19 @@ impl OwnershipWatcher {
             for kind in kinds.iter() {
                 kind.evict_gradually(shard).await;
             }
-        });
+        }));
     }
 
     /// Spawns a task that claims the shard, retrying for as long as the leadership lasts.
     fn claim(&mut self, shard: ShardId, term: Term, after: Duration) {
         let shared = self.shared.clone();
-        let task = tokio::spawn(async move {
+        let task = spawn(Box::pin(async move {
             // Even a zero sleep takes a timer tick, during which the shard is not served.
             if !after.is_zero() {
                 sleep(after).await;
             }
             claim(&shared, shard, term).await;
-        });
+        }));
         self.claims.insert(shard, AbortOnDrop::new(&task));
     }
 }

@@ -28,7 +28,7 @@ use crate::{
         node_context::{DynRegistry, NodeContext},
     },
     sharding::router::InboundCommand,
-    support::task::deadline,
+    support::task::{deadline, spawn},
 };
 
 /// Requests the next batch of the entity's records. The reply is empty if there are no more.
@@ -159,11 +159,11 @@ pub(crate) fn inbound(
     kind: Arc<dyn DynRegistry>,
     inbound: InboundCommand,
 ) {
-    tokio::spawn(async move {
+    spawn(Box::pin(async move {
         let InboundCommand { entity, command, version, payload, reply, .. } = inbound;
         let command = (command.as_str(), version, &payload[..]);
         reply.send(execute(&shared, kind, entity, command).await);
-    });
+    }));
 }
 
 async fn execute(

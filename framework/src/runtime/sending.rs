@@ -61,9 +61,9 @@ impl Destination {
             let envelope = asked::<E, C>(command, std::mem::take(&mut self.options), reply);
             let offered = self.offer(known, envelope, receiver);
             let Self { kind, id, deadline, .. } = self;
-            return Box::pin(async move {
-                receive::<E, C>(wait(offered, &id, deadline).await, &kind)
-            });
+            return Box::pin(
+                async move { receive::<E, C>(wait(offered, &id, deadline).await, &kind) },
+            );
         };
         // Reject an unencodable command even locally, so that an encoding error always means that
         // it was not executed.

@@ -21,7 +21,7 @@ use crate::{
         node_context::{DynRegistry, NodeContext, Spawn, Supervised},
         watchdog::WatchdogWorker,
     },
-    support::task::AbortOnDrop,
+    support::task::{AbortOnDrop, spawn},
 };
 
 /// The metrics interval. Slightly under a second, because the sweep that triggers publishing can
@@ -113,11 +113,11 @@ impl Actor for RootActor {
     ) -> Result<Vec<AbortOnDrop>, ActorProcessingErr> {
         let shared = self.shared.clone();
         let watcher = myself.clone();
-        let watching = tokio::spawn(async move {
+        let watching = spawn(Box::pin(async move {
             shared.failing.notified().await;
             // This fails only if the node is already down.
             let _ = watcher.cast(RootMessage::Failed);
-        });
+        }));
         myself.send_interval(sweep, || RootMessage::Sweep);
         Ok(vec![AbortOnDrop::new(&watching)])
     }

@@ -18,6 +18,7 @@ use crate::{
         service::{Declarations, Service, Services, Starting, Startup},
         supervisor::Root,
     },
+    support::task::spawn,
 };
 
 /// How long a node with `backup.url` waits for an archiver before it logs an error.
@@ -49,7 +50,7 @@ impl Service for BackupService {
             self.configure(config);
         }
         if self.needs_archiver {
-            tokio::spawn(expect_archiver(Arc::downgrade(&node.shared)));
+            spawn(Box::pin(expect_archiver(Arc::downgrade(&node.shared))));
         }
         Box::pin(async { Ok(()) })
     }

@@ -19,7 +19,7 @@ use crate::{
         service::{Declarations, Service, Starting, Startup},
         supervisor::{Root, keep},
     },
-    support::task::AbortOnDrop,
+    support::task::{AbortOnDrop, spawn},
 };
 
 /// The interval between checks. It doubles after a failure, up to the maximum below.
@@ -58,7 +58,7 @@ impl Service for MovedShardService {
 /// Starts the task that reclaims moved shards.
 fn start(shared: Arc<NodeContext>, cluster: &Cluster) -> AbortOnDrop {
     let groups = cluster.groups();
-    AbortOnDrop::new(&tokio::spawn(async move {
+    AbortOnDrop::new(&spawn(Box::pin(async move {
         let mut pause = INTERVAL;
         loop {
             sleep(pause).await;
@@ -87,7 +87,7 @@ fn start(shared: Arc<NodeContext>, cluster: &Cluster) -> AbortOnDrop {
             }
             pause = if has_failed { (pause * 2).min(MAX_INTERVAL) } else { INTERVAL };
         }
-    }))
+    })))
 }
 
 async fn remove_snapshots(shared: Arc<NodeContext>, shard: ShardId) -> Result<(), String> {

@@ -47,7 +47,7 @@ use crate::{
     support::{
         listing::{Listed, Listing},
         locks::lock,
-        task::{AbortOnDrop, Backoff},
+        task::{AbortOnDrop, Backoff, spawn},
     },
 };
 
@@ -433,7 +433,7 @@ pub(crate) fn supervise_all(
         let runs = SingletonRuns { shard, schedule: schedule.clone(), since: None, failures: 0 };
         let listed = node.state::<AllSingletons>().add(name.clone(), runs);
         let singleton = Singleton::local(&node, name, index, shard);
-        AbortOnDrop::new(&tokio::spawn(supervise(node.clone(), singleton, run.clone(), listed)))
+        AbortOnDrop::new(&spawn(Box::pin(supervise(node.clone(), singleton, run.clone(), listed))))
     };
     Ok(match only {
         Some((index, shard)) => vec![start(name, index, shard)],
@@ -546,7 +546,7 @@ async fn run_once(
         return Ended::Lost;
     }
     let node = shared.clone();
-    let mut task = tokio::spawn(async move {
+    let mut task = spawn(Box::pin(async move {
         let _guards = (counted, guard, running);
         let Some(Shard { hold, .. }) = node.shard(singleton.shard) else { return Ended::Lost };
         let work = AssertUnwindSafe(async move { run(singleton).await }).catch_unwind();
@@ -560,7 +560,7 @@ async fn run_once(
                 Err(panic) => Ended::Failed(panic_text(panic.as_ref())),
             },
         }
-    });
+    }));
     let _abort_on_drop = AbortOnDrop::new(&task);
     tokio::select! {
         biased;

@@ -51,7 +51,7 @@ impl Backoff {
 }
 
 /// Spawns a boxed future. Boxing keeps Tokio's task code from being compiled for each future type.
-pub(crate) fn spawn(work: BoxFuture<'static, ()>) -> JoinHandle<()> {
+pub(crate) fn spawn<T: Send + 'static>(work: BoxFuture<'static, T>) -> JoinHandle<T> {
     tokio::spawn(work)
 }
 

@@ -16,6 +16,7 @@ use super::{
     recovery_query,
     registry::ReplicaRegistry,
     replica::{Replica, ReplicaParts},
+    runtime::spawn,
     status::{GroupStatus, Role},
     wire::Beat,
 };
@@ -211,11 +212,11 @@ impl Replica {
         }
         *joint_since = None;
         let replica = self.clone();
-        tokio::spawn(async move {
+        spawn(Box::pin(async move {
             if let Err(error) = members::finish(&replica).await {
                 tracing::debug!(shard = replica.shard.0, %error, "failed to complete a pending voter change");
             }
-        });
+        }));
     }
 
     /// Transfers leadership if this leader is no longer a voter. Otherwise it would keep leading
@@ -287,19 +288,19 @@ impl Actor for ReplicaActor {
         let (inbox, requests) = mpsc::unbounded_channel();
         replica.peers.serve(replica.shard, inbox);
         let (watching, observers) = (replica.clone(), registry.clone());
-        let watch = tokio::spawn(async move {
+        let watch = spawn(Box::pin(async move {
             watching.watch(&observers).await;
             // The actor may have stopped already.
             let _ = myself.cast(ReplicaMessage::Stopped);
-        });
+        }));
         let propose = replica.proposals.clone().run(replica.raft.clone(), replica.sleep.clone());
         let tasks = vec![
             watch.abort_handle(),
-            tokio::spawn(replica.clone().enable_elections()).abort_handle(),
-            tokio::spawn(membership_query::watch(replica.clone())).abort_handle(),
-            tokio::spawn(replica.clone().purge_after_splits()).abort_handle(),
-            tokio::spawn(inbound::serve(replica.clone(), requests)).abort_handle(),
-            tokio::spawn(propose).abort_handle(),
+            spawn(Box::pin(replica.clone().enable_elections())).abort_handle(),
+            spawn(Box::pin(membership_query::watch(replica.clone()))).abort_handle(),
+            spawn(Box::pin(replica.clone().purge_after_splits())).abort_handle(),
+            spawn(Box::pin(inbound::serve(replica.clone(), requests))).abort_handle(),
+            spawn(Box::pin(propose)).abort_handle(),
         ];
         registry.started(replica.shard, replica.clone());
         Ok(Running { replica, registry, tasks })

@@ -68,6 +68,11 @@ impl TryRng for ThreadRng {
     }
 }
 
+/// Spawns a boxed future. Boxing keeps Tokio's task code from being compiled for each future type.
+pub(super) fn spawn<T: Send + 'static>(work: BoxFuture<'static, T>) -> tokio::task::JoinHandle<T> {
+    tokio::spawn(work)
+}
+
 /// The deterministic runtime; see the module documentation.
 #[derive(Debug)]
 pub(crate) struct Runtime(TokioRuntime);
@@ -90,9 +95,7 @@ impl AsyncRuntime for Runtime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        // Box the future, so that the runtime's task code is not compiled for each future type.
-        let future: BoxFuture<'static, T::Output> = Box::pin(future);
-        tokio::spawn(future)
+        spawn(Box::pin(future))
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

@@ -161,7 +161,12 @@ impl Walk {
 
     /// Returns the serializer for a value of the Rust type `name`, unless the result is known.
     #[inline]
-    fn enter(&mut self, ty: &'static Type, levels: usize, name: &str) -> ControlFlow<Checked, Value<'_>> {
+    fn enter(
+        &mut self,
+        ty: &'static Type,
+        levels: usize,
+        name: &str,
+    ) -> ControlFlow<Checked, Value<'_>> {
         ControlFlow::Break(match self.shape.resolve(ty) {
             Type::Any => Err(not_self_describing(name)),
             Type::Json if !self.has_failed => Ok(()),

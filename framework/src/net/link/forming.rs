@@ -15,7 +15,7 @@ use super::{
     phi::THRESHOLD,
     review,
 };
-use crate::support::locks::lock;
+use crate::support::{locks::lock, task::spawn};
 
 /// Attaches a lane's connection to its link.
 pub(crate) fn attach(core: &LinkContext, link: &Arc<Link>, class: Priority, wire: Wire) {
@@ -62,7 +62,7 @@ fn watch_for_silence(config: &LinkConfig, link: &Arc<Link>) {
     let period = Duration::from_millis(config.heartbeat_ms);
     let (step_ms, limit_ms) = (config.heartbeat_ms, config.silence_ms);
     let watched = link.clone();
-    let task = tokio::spawn(async move {
+    let task = spawn(Box::pin(async move {
         let mut ticks = tokio::time::interval(period);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // Silence is counted in ticks. If this process was paused, it reads the data that arrived
@@ -77,6 +77,6 @@ fn watch_for_silence(config: &LinkConfig, link: &Arc<Link>) {
                 return watched.close("the peer's silence exceeded the phi threshold");
             }
         }
-    });
+    }));
     link.own_task(task.abort_handle());
 }

@@ -13,7 +13,7 @@ use super::{
     peer::{LaneQueue, Link},
     wire::{Head, Kind, RECORD_HEAD},
 };
-use crate::support::locks::lock;
+use crate::support::{locks::lock, task::spawn};
 
 /// After this many consecutive single-frame batches, the writer stops yielding to other senders.
 const LONE_BATCH_LIMIT: u32 = 8;
@@ -26,20 +26,20 @@ pub(crate) fn start(link: &Arc<Link>, class: Priority, wire: Wire, compress: boo
     let write = Encoder { wire, compress, traffic: link.traffic.clone() };
     let (reader, writer) = (link.clone(), link.clone());
     let (read_ends, write_ends) = (CloseOnDrop(link.clone()), CloseOnDrop(link.clone()));
-    let reading = tokio::spawn(async move {
+    let reading = spawn(Box::pin(async move {
         let _ends = read_ends;
         let reason = match receive(&reader, class, read).await {
             Ok(()) => "a lane's connection was closed",
             Err(_) => "a lane's connection failed",
         };
         reader.close(reason);
-    });
-    let writing = tokio::spawn(async move {
+    }));
+    let writing = spawn(Box::pin(async move {
         let _ends = write_ends;
         if transmit(queue(&writer, class), class, write).await.is_err() {
             writer.close("a lane's connection failed");
         }
-    });
+    }));
     link.own_task(reading.abort_handle());
     link.own_task(writing.abort_handle());
 }

@@ -23,7 +23,7 @@ use super::{
     supervisor,
     wire::Purpose,
 };
-use crate::support::locks::lock;
+use crate::support::{locks::lock, task::spawn};
 
 /// Accepts connections until the task is aborted. Never blocks on a single connection.
 pub(crate) async fn run(core: Arc<LinkContext>, listener: TcpListener) {
@@ -58,7 +58,7 @@ fn start_handshake(
     let (core, registry) = (core.clone(), pending.clone());
     // Hold the lock, so that the task cannot deregister before it is registered.
     let mut waiting = lock(&pending.waiting);
-    let task = tokio::spawn(async move {
+    let task = spawn(Box::pin(async move {
         let registration = Registration { pending: registry, number };
         let deadline = Duration::from_millis(core.config.handshake_ms);
         let met = tokio::time::timeout(deadline, authenticate(&core, stream)).await;
@@ -73,7 +73,7 @@ fn start_handshake(
                 core.book.note(&Rejection::new(Reason::Deadline, detail), &address);
             }
         }
-    });
+    }));
     waiting.entries.insert(number, (address, task.abort_handle()));
 }
 

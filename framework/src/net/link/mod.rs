@@ -151,6 +151,7 @@ use self::{
     policy::{GRACE, Policy},
 };
 use super::host::{Resolver, system_resolver};
+use crate::support::task::spawn;
 
 /// A node's links to other nodes: the [`Transport`] of a real cluster.
 ///
@@ -221,7 +222,7 @@ impl Links {
         let _ = core.root_supervisor.set(overseer);
         let (accept_task, address) = match listener {
             Some((listener, address)) => {
-                let accept_task = tokio::spawn(listener::run(core.clone(), listener));
+                let accept_task = spawn(Box::pin(listener::run(core.clone(), listener)));
                 (Some(accept_task.abort_handle()), address)
             }
             None => (None, SocketAddr::from(([0, 0, 0, 0], 0))),
@@ -365,7 +366,7 @@ impl Transport for Links {
         let core = self.core.clone();
         let address = address.to_owned();
         self.core.add_dial(&address.clone(), || {
-            tokio::spawn(dialer::keep(core, address)).abort_handle()
+            spawn(Box::pin(dialer::keep(core, address))).abort_handle()
         });
     }
 

@@ -12,6 +12,7 @@ use super::{
     renewal::{Credentials, Renewal},
     tls::{Chain, Tls},
 };
+use crate::support::task::spawn;
 
 /// The interval between reviews while the policy is unchanged. It also limits how often a peer can
 /// make this node verify a signature.
@@ -26,7 +27,7 @@ struct Verdict {
 /// Reviews a link until it ends, and closes it if its peer is denied or no longer trusted.
 pub(crate) fn start(policy: Arc<CurrentPolicy>, link: &Arc<Link>) {
     let watched = link.clone();
-    let task = tokio::spawn(async move {
+    let task = spawn(Box::pin(async move {
         let link = &*watched;
         let peer = watched.peer;
         let mut review = link.credentials.clone().map(Review::new);
@@ -38,7 +39,7 @@ pub(crate) fn start(policy: Arc<CurrentPolicy>, link: &Arc<Link>) {
             }
             let _ = timeout(INTERVAL, changed).await;
         }
-    });
+    }));
     link.own_task(task.abort_handle());
 }
 

@@ -22,6 +22,7 @@ use crate::{
         node_context::{CLAIM_TIMEOUT, NodeContext, OwnershipGuard, not_claimed},
     },
     sharding::ownership::{JoinedRound, OwnershipEpoch, ShardOwnership},
+    support::task::spawn,
 };
 
 /// How long commands wait for a node that has just started to learn the cluster's role. It is
@@ -152,10 +153,10 @@ fn confirm(shared: &Arc<NodeContext>, hold: &ShardOwnership, epoch: Term, round:
         let Poll::Ready(result) = confirmation.poll_unpin(&mut cx) else {
             let shared = shared.clone();
             let shard = hold.shard();
-            tokio::spawn(async move {
+            spawn(Box::pin(async move {
                 let Some(shard) = shared.shard(shard) else { return };
                 rounds(&shared, &shard.hold, epoch, round, confirmation).await;
-            });
+            }));
             return;
         };
         started = finished(shared, hold, round, result);

@@ -13,7 +13,10 @@ use super::{
     session::{ATTEMPT_TIMEOUT, Inner, RETRY_DELAY},
     side::{MAX_TICKETS, SessionLease},
 };
-use crate::{entity::error::AskError, support::task::Backoff};
+use crate::{
+    entity::error::AskError,
+    support::task::{Backoff, spawn},
+};
 
 /// A function that releases a ticket at its entity.
 pub(super) type ReleaseFn =
@@ -117,7 +120,7 @@ impl TicketGuard {
             if first.is_err()
                 && let Some(returning) = returning
             {
-                tokio::spawn(returning.retry(release, give_back));
+                spawn(Box::pin(returning.retry(release, give_back)));
             }
             first
         });

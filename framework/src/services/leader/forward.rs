@@ -24,7 +24,7 @@ use super::{
 use crate::{
     net::{framing::Rejection, pending_requests::PendingRequests},
     sharding::router::{DeferredReplies, class_of},
-    support::task::deadline,
+    support::task::{deadline, spawn},
 };
 
 /// The maximum number of concurrent calls from other nodes. Further calls are rejected. The same
@@ -122,13 +122,13 @@ impl Links {
         };
         let handled = host.handle(LeaderCall { name, version, payload });
         let links = Arc::downgrade(self);
-        tokio::spawn(async move {
+        spawn(Box::pin(async move {
             let handled = timeout_at(until, handled).await;
             drop(permit);
             if let Some(links) = links.upgrade() {
                 links.reply(back, handled.unwrap_or(Err(LeaderError::Timeout)));
             }
-        });
+        }));
     }
 
     fn send_frame(&self, to: Member, frame: &Bytes) -> Result<(), SendError> {

@@ -22,7 +22,7 @@ use crate::{
     },
     entity::{error::AskError, system_state::is_reserved},
     runtime::{dispatch, error::NodeError, node_context::NodeContext},
-    support::task::{AbortOnDrop, Backoff, deadline},
+    support::task::{AbortOnDrop, Backoff, deadline, spawn},
 };
 
 /// How long each step waits for other nodes. The node then starts, and continues in the background.
@@ -182,13 +182,13 @@ impl Recorder {
     /// The task stops the node if another release has recorded a conflicting shape in the meantime.
     pub(crate) async fn finish(mut self) -> Result<AbortOnDrop, NodeError> {
         let (sender, receiver) = oneshot::channel();
-        let task = AbortOnDrop::new(&tokio::spawn(async move {
+        let task = AbortOnDrop::new(&spawn(Box::pin(async move {
             let done = self.complete().await;
             if let Err(Err(error)) = sender.send(done) {
                 self.shared
                     .stop("the recorded shapes conflict with this release", &error.to_string());
             }
-        }));
+        })));
         match timeout(PEER_TIMEOUT, receiver).await {
             Ok(Ok(Err(error))) => Err(error),
             _ => Ok(task),

@@ -20,6 +20,7 @@ use crate::{
     entity::error::AskError,
     runtime::{node_context::NodeContext, wakeups::entity_in},
     sharding::router::InboundCommand,
+    support::task::spawn,
 };
 
 pub(crate) const KIND: &str = SCHEMAS_KIND;
@@ -123,10 +124,10 @@ impl Append {
 
 /// Handles a request from this node, another node or a client.
 pub(crate) fn inbound(shared: Arc<NodeContext>, inbound: InboundCommand) {
-    tokio::spawn(async move {
+    spawn(Box::pin(async move {
         let InboundCommand { command, version, payload, reply, .. } = inbound;
         reply.send(execute(&shared, command, version, &payload).await);
-    });
+    }));
 }
 
 async fn execute(

@@ -40,6 +40,7 @@ use crate::{
         txn_coordinator::{Commit, Inspect, Verdict, coordinator},
     },
     runtime::{dispatch, node_context::NodeContext},
+    support::task::spawn,
 };
 
 /// How long after [`PREPARE_TIMEOUT`] a prepared entity waits before querying the decision.
@@ -219,7 +220,7 @@ fn notify(
     committed: Option<Vec<u64>>,
 ) -> tokio::task::JoinHandle<()> {
     let (shared, parts) = (shared.clone(), parts.clone());
-    tokio::spawn(async move {
+    spawn(Box::pin(async move {
         let until = Instant::now() + NOTIFY_TIMEOUT;
         let commit = committed.is_some();
         let numbers = committed.unwrap_or_default();
@@ -228,7 +229,7 @@ fn notify(
             notify_one(&shared, part, Decide { tx: tx.clone(), number, commit }, until)
         });
         join_all(notify.take(parts.len() - usize::from(planted!(CoordinatorForgets)))).await;
-    })
+    }))
 }
 
 async fn notify_one(shared: &Arc<NodeContext>, part: &Part, decide: Decide, until: Instant) {

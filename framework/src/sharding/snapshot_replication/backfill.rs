@@ -11,7 +11,7 @@ use futures_util::{StreamExt, future::BoxFuture, stream};
 use tokio::time::sleep;
 
 use super::{Fetched, MAX_CONCURRENCY, Response, SnapshotReplicator, wire::Frame};
-use crate::support::task::AbortOnDrop;
+use crate::support::task::{AbortOnDrop, spawn};
 
 /// The delay between retries of a transient failure.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -47,10 +47,10 @@ impl SnapshotReplicator {
         // Use a separate task: the backfill waits for response frames and must not block their
         // processing.
         let replicas = self.clone();
-        let task = tokio::spawn(async move {
+        let task = spawn(Box::pin(async move {
             let problem = replicas.complete(shard).await.err();
             replicas.finish_backfill(request, shard, problem);
-        });
+        }));
         let backfill = Backfill { request, complete: false, task: AbortOnDrop::new(&task) };
         let last = inner.backfills.insert(shard, backfill);
         drop(inner);

@@ -41,7 +41,10 @@ use self::{
 };
 use crate::{
     sharding::obsolete::is_obsolete,
-    support::{locks::lock, task::AbortOnDrop},
+    support::{
+        locks::lock,
+        task::{AbortOnDrop, spawn},
+    },
 };
 
 /// The time limit for a quorum to save a snapshot. If it expires, the events are kept until the
@@ -170,7 +173,7 @@ impl SnapshotReplicator {
         let inbox = Inbox { frames, replicas: Arc::downgrade(&replicas) };
         replicas.transport.listen(Channel::Snapshots, Arc::new(inbox));
         let working = replicas.clone();
-        let task = tokio::spawn(async move {
+        let task = spawn(Box::pin(async move {
             let frames = stream::unfold(waiting, async |mut waiting: mpsc::Receiver<_>| {
                 let frame = waiting.recv().await?;
                 Some((frame, waiting))
@@ -178,7 +181,7 @@ impl SnapshotReplicator {
             frames
                 .for_each_concurrent(MAX_CONCURRENCY, |(from, frame)| working.take(from, frame))
                 .await;
-        });
+        }));
         let task = AbortOnDrop::new(&task);
         (replicas, task)
     }

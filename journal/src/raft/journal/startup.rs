@@ -31,7 +31,7 @@ use crate::{
         registry::ReplicaRegistry,
         repair_worker::RepairWorker,
         replica::ReplicaParts,
-        runtime,
+        runtime::{self, spawn},
         scrub::Scrub,
         status::Replication,
         supervisor::{Common, Supervisor, SupervisorMessage},
@@ -146,12 +146,12 @@ impl LogJournal {
             supervisor.clone(),
         );
         let tasks = vec![
-            tokio::spawn(liveness).abort_handle(),
-            tokio::spawn(scrub.clone().run()).abort_handle(),
-            tokio::spawn(start_requested_replicas(wanted, supervisor.clone())).abort_handle(),
-            tokio::spawn(requests).abort_handle(),
-            tokio::spawn(repair_worker.clone().run(reports)).abort_handle(),
-            tokio::spawn(end_with_log(log.clone(), proposals.clone())).abort_handle(),
+            spawn(Box::pin(liveness)).abort_handle(),
+            spawn(Box::pin(scrub.clone().run())).abort_handle(),
+            spawn(Box::pin(start_requested_replicas(wanted, supervisor.clone()))).abort_handle(),
+            spawn(Box::pin(requests)).abort_handle(),
+            spawn(Box::pin(repair_worker.clone().run(reports))).abort_handle(),
+            spawn(Box::pin(end_with_log(log.clone(), proposals.clone()))).abort_handle(),
         ];
         let journal = Arc::new(Self {
             purger: log.purger(),
@@ -239,7 +239,7 @@ async fn serve_log_requests(
         match request {
             LogRequest::Release { shard, upto, must } => match registry.replica(shard) {
                 Some(replica) => {
-                    tokio::spawn(async move { replica.purge(upto, must).await });
+                    spawn(Box::pin(async move { replica.purge(upto, must).await }));
                 }
                 // An error means that the journal is shutting down.
                 None => drop(supervisor.cast(SupervisorMessage::Release(shard))),
