@@ -25,6 +25,7 @@ use duractor::link::{
 };
 use duractor_journal::{
     Member, Transport,
+    disk::{Disk, StdDisk},
     transport::{Channel, Event, Priority},
 };
 use futures_util::StreamExt;
@@ -83,9 +84,9 @@ fn watch_log() {
 }
 
 fn resident_bytes() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap();
-    let line = status.lines().find(|line| line.starts_with("VmRSS:")).unwrap();
-    line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() * 1024
+    let id = std::process::id().to_string();
+    let ps = std::process::Command::new("ps").args(["-o", "rss=", "-p", &id]).output().unwrap();
+    String::from_utf8(ps.stdout).unwrap().trim().parse::<u64>().unwrap() * 1024
 }
 
 /// Starts the target node and a recorder of the events it receives.
@@ -117,6 +118,8 @@ fn garbage(number: usize) -> Vec<u8> {
 
 async fn check_connection_flood(site: Site) {
     watch_log();
+    // The default limit on macOS is 256.
+    StdDisk.allow_open_files();
     let (victim, received) = start_victim(site.config(1)).await;
     let legitimate = site.start(2).await;
     let before = resident_bytes();

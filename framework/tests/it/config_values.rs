@@ -174,7 +174,8 @@ fn variables_are_expanded() {
     assert_eq!((config.node.number, config.advertised()), (3, "orders-2.orders:7400"));
     assert_eq!(config.origin("node.number"), Some("a.toml, from the host name orders-2"));
     assert_eq!((config.admin.token.expose(), config.admin.webhook_token.expose()), ("t", "a$POD"));
-    let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
+    let host = std::process::Command::new("uname").arg("-n").output().unwrap().stdout;
+    let host = String::from_utf8(host).unwrap();
     assert_eq!(config.node.data_dir.to_str().unwrap(), format!("/home/a/$/{}", host.trim()));
 
     // Whether this machine's name has an ordinal or not, it is the name that is used.

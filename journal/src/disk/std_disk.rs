@@ -60,7 +60,6 @@ impl Disk for StdDisk {
         Ok(Box::new(file))
     }
 
-    #[cfg(target_os = "linux")]
     fn check_space(&self, dir: &Path, bytes: u64) -> io::Result<()> {
         let Ok(disk) = rustix::fs::statvfs(dir) else { return Ok(()) };
         // Reserved blocks are available only to root, which can write until the last block is used.
@@ -73,14 +72,18 @@ impl Disk for StdDisk {
         Ok(())
     }
 
-    #[cfg(target_os = "linux")]
     fn allow_open_files(&self) {
         use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
         /// A lower limit triggers a warning. A 1 TB log has about this many files.
         const LOW_FILE_LIMIT: u64 = 4096;
+        /// The limit that macOS accepts. Its hard limit is usually infinite, and may be rejected.
+        const OPEN_MAX: u64 = 10_240;
         let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-        let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
-        let allowed = if raised.is_ok() { maximum } else { current };
+        let raise = |current| setrlimit(Resource::Nofile, Rlimit { current, maximum }).is_ok();
+        if !raise(maximum) && current.is_some_and(|files| files < OPEN_MAX) {
+            raise(Some(OPEN_MAX));
+        }
+        let allowed = getrlimit(Resource::Nofile).current;
         if let Some(files) = allowed.filter(|files| *files < LOW_FILE_LIMIT) {
             tracing::warn!(files, "open file limit is low; a large log needs many open files");
         }

@@ -515,7 +515,6 @@ async fn second_process_cannot_open_the_log() {
 /// Cause: on a full disk, segment creation was repeated and wrote until no space was left.
 /// Consequence: other writers briefly had no space either, once per second. Fix: free space is
 /// checked first.
-#[cfg(target_os = "linux")]
 #[test]
 fn free_space_check_reports_full_disk() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -527,7 +526,6 @@ fn free_space_check_reports_full_disk() {
 /// Cause: the log keeps all its files open, and the usual soft limit is 1,024 per process.
 /// Consequence: a log of about 230 GB stopped accepting writes and could not be reopened. Fix: the
 /// soft limit is raised to the hard limit.
-#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn opening_raises_the_open_file_limit() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -537,7 +535,9 @@ async fn opening_raises_the_open_file_limit() {
         .expect("lowering the limit is always allowed");
     let dir = tempfile::tempdir().expect("a directory");
     open(dir.path()).await.shutdown().await;
-    assert_eq!(getrlimit(Resource::Nofile).current, maximum);
+    let raised = getrlimit(Resource::Nofile).current;
+    let is_capped = cfg!(target_os = "macos") && raised >= Some(10_240);
+    assert!(raised == maximum || is_capped, "{raised:?} of {maximum:?}");
 }
 
 /// Cause: the directory and files were created with default permissions. Consequence: every user on

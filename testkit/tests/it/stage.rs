@@ -91,6 +91,7 @@ async fn on_processes(processes: Processes) -> Result<(), AskError> {
 /// A script on processes can fail: fully partitioned nodes accept no writes.
 #[test]
 #[should_panic(expected = "no node accepts the write")]
+#[cfg_attr(not(target_os = "linux"), ignore = "only Linux can partition processes")]
 fn a_script_on_processes_fails() {
     OnProcesses::new(app).shards(1).test("stage::a_script_on_processes_fails", cut_off);
 }

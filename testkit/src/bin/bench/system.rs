@@ -1,10 +1,14 @@
 //! Operating system queries: machine description, resident memory, the page cache and file system
 //! types.
+//!
+//! Systems other than Linux report resident memory and CPU time through `ps`. They can neither
+//! report peak memory nor evict files from the page cache.
 
 use std::{
     fs::{self, File},
     io,
     path::{Path, PathBuf},
+    process::{self, Command},
 };
 
 use rustix::fs::statfs;
@@ -23,39 +27,59 @@ pub(crate) fn machine() -> io::Result<Row> {
     };
     let memory = value("/proc/meminfo", "MemTotal");
     let kib = memory.split(' ').next().and_then(|kib| kib.parse::<f64>().ok()).unwrap_or_default();
-    let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
+    let uname = rustix::system::uname();
+    let release = uname.release().to_string_lossy();
     let version = release.split('.').take(2).collect::<Vec<_>>().join(".");
     Ok(Row::new("machine")
         .with("cpu", value("/proc/cpuinfo", "model name"))
         .with("cores", std::thread::available_parallelism()?.get())
         .with("memory_gib", (kib / f64::from(1 << 20)).round() as u64)
-        .with("system", format!("Linux {version}"))
+        .with("system", format!("{} {version}", uname.sysname().to_string_lossy()))
         .with("allocator", if cfg!(feature = "system-allocator") { "system" } else { "mimalloc" }))
 }
 
 /// Returns this process's resident memory in bytes.
 pub(crate) fn rss_bytes() -> io::Result<u64> {
-    let statm = fs::read_to_string("/proc/self/statm")?;
-    let pages = statm.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok());
-    let pages = pages.ok_or_else(|| io::Error::other("unexpected format of /proc/self/statm"))?;
-    Ok(pages * rustix::param::page_size() as u64)
+    match cfg!(target_os = "linux") {
+        true => status_bytes("VmRSS:"),
+        false => Ok(ps(process::id(), "rss=")? as u64 * 1024),
+    }
 }
 
 /// Returns the highest resident memory that this process has had, in bytes.
 pub(crate) fn peak_rss_bytes() -> io::Result<u64> {
+    match cfg!(target_os = "linux") {
+        true => status_bytes("VmHWM:"),
+        false => Err(io::Error::other("measuring peak memory needs Linux")),
+    }
+}
+
+fn status_bytes(label: &str) -> io::Result<u64> {
     let status = fs::read_to_string("/proc/self/status")?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
+    let line = status.lines().find_map(|line| line.strip_prefix(label));
     let kib = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
     Ok(1024 * kib.ok_or_else(|| io::Error::other("unexpected format of /proc/self/status"))?)
 }
 
+/// Returns a column of `ps`. A time, such as `2:03.50`, is converted to seconds.
+fn ps(process: u32, column: &str) -> io::Result<f64> {
+    let output = Command::new("ps").args(["-o", column, "-p", &process.to_string()]).output()?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    let add = |sum: f64, part: &str| Some(sum * 60.0 + part.parse::<f64>().ok()?);
+    let value = text.trim().split(':').try_fold(0.0, add);
+    value.ok_or_else(|| io::Error::other(format!("unexpected output of `ps`: {text:?}")))
+}
+
 /// Returns this process's CPU time in seconds: user and system time of all threads.
 pub(crate) fn cpu_seconds() -> io::Result<f64> {
-    cpu_seconds_of("self")
+    cpu_seconds_of(process::id())
 }
 
 /// Returns the CPU time of the process with the given id, in seconds.
-pub(crate) fn cpu_seconds_of(process: &str) -> io::Result<f64> {
+pub(crate) fn cpu_seconds_of(process: u32) -> io::Result<f64> {
+    if !cfg!(target_os = "linux") {
+        return ps(process, "time=");
+    }
     let stat = fs::read_to_string(format!("/proc/{process}/stat"))?;
     // The program name, in parentheses, may contain spaces, so count fields from its end.
     let fields = stat.rsplit(')').next().unwrap_or_default().split(' ');
@@ -101,7 +125,7 @@ fn evict(file: &File) -> io::Result<()> {
 /// Eviction is only supported on Linux.
 #[cfg(not(target_os = "linux"))]
 fn evict(_: &File) -> io::Result<()> {
-    Err(io::ErrorKind::Unsupported.into())
+    Err(io::Error::other("measuring with a cold page cache needs Linux"))
 }
 
 /// Reads a directory's files into the page cache.

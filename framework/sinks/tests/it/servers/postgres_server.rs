@@ -200,11 +200,8 @@ impl PostgresServer {
         let parent = process.id().to_string();
         // A stopped server neither starts nor reaps children, so their ids stay valid.
         let _ = Command::new("kill").args(["-STOP", &parent]).status();
-        let children = fs::read_dir("/proc").unwrap().filter_map(|entry| {
-            let stat = fs::read_to_string(entry.ok()?.path().join("stat")).ok()?;
-            let is_child = stat.rsplit_once(") ")?.1.split(' ').nth(1)? == parent;
-            is_child.then_some(stat.split(' ').next()?.to_owned())
-        });
+        let children = Command::new("pgrep").args(["-P", &parent]).output().unwrap().stdout;
+        let children = std::str::from_utf8(&children).unwrap().lines();
         let _ = Command::new("kill").arg(signal).args(children).arg(&parent).status();
     }
 }

@@ -65,7 +65,7 @@ pub(crate) async fn ask<T: DeserializeOwned>(
 
 /// Returns the total CPU time of all nodes, in seconds.
 pub(crate) fn cpu_seconds(cluster: &Cluster) -> Result<f64> {
-    let times = cluster.pids().into_iter().map(|pid| system::cpu_seconds_of(&pid.to_string()));
+    let times = cluster.pids().into_iter().map(system::cpu_seconds_of);
     Ok(times.sum::<Result<f64, _>>()?)
 }
 
