@@ -44,7 +44,7 @@ async fn wait_until_replicated(leader: &LogJournal) {
 /// Returns a cluster, its owner, and a member to which the owner can transfer leadership
 /// immediately.
 async fn ready_for_transfer() -> (Cluster, Arc<LogJournal>, Member) {
-    let cluster = Cluster::on(&Default::default()).await;
+    let cluster = Cluster::of_three().await;
     let (owner, _) = cluster.claim().await;
     wait_until_replicated(&owner).await;
     let leader = owner.group(SHARD).leader.expect("known");
@@ -65,7 +65,7 @@ async fn committed_membership(node: &LogJournal) -> RaftMembership {
 /// old voters. Consequence: a change that was retried after a leader stopped in joint consensus was
 /// reported as complete, and losing one old voter then lost the quorum permanently. Fix: a change
 /// is complete only once the desired set alone is committed.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn retried_change_leaves_joint_consensus() {
     let (cluster, owner) = in_joint_consensus().await;
 
@@ -218,7 +218,7 @@ async fn committing_a_durable_vote_does_not_wait() {
 /// first entry of a term committed ten or more round trips after the election, which under load was
 /// half of the shard's downtime. Fix: the follower is probed for several entries at once, newest
 /// first.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn new_leader_does_not_resend_entries() {
     let cluster = Cluster::of_three().await;
     let (first, epoch) = cluster.claim().await;
@@ -246,7 +246,7 @@ async fn new_leader_does_not_resend_entries() {
 /// Cause: leadership transfer messages used the heartbeat lane, which goes through the actors of
 /// the link's session. Consequence: each took three times as long while the shard was unavailable.
 /// Fix: they use the data lane, and the control lane only if that is full.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn leadership_transfer_uses_data_lane() {
     let cluster = Cluster::of_three().await;
     let (first, _) = cluster.claim().await;
@@ -326,7 +326,7 @@ async fn unsolicited_vote_needs_no_request() {
 /// does not wait for a lease.
 #[tokio::test(start_paused = true)]
 async fn new_leader_owns_shard_before_any_append_response() {
-    let cluster = Cluster::on(&Default::default()).await;
+    let cluster = Cluster::of_three().await;
     let (first, epoch) = cluster.claim().await;
     append_events(&first, epoch, 40).await;
     wait_until_replicated(&first).await;
@@ -347,8 +347,8 @@ async fn new_leader_owns_shard_before_any_append_response() {
 /// current position and reported in the status.
 #[tokio::test(start_paused = true)]
 async fn follower_that_lost_writes_is_caught_up_and_reported() {
-    let disks = [(); 3].map(|()| CrashDisk::default());
-    let mut cluster = Cluster::on(&disks).await;
+    let mut cluster = Cluster::of_three().await;
+    let disks = cluster.disks.clone();
     let (first, epoch) = cluster.claim().await;
     wait_until_replicated(&first).await;
     let at = cluster.index_of(&first);
@@ -377,7 +377,7 @@ async fn follower_that_lost_writes_is_caught_up_and_reported() {
 /// invalidates the cache.
 #[tokio::test(start_paused = true)]
 async fn cached_lease_is_invalidated_when_leadership_may_change() {
-    let cluster = Cluster::on(&Default::default()).await;
+    let cluster = Cluster::of_three().await;
     let (owner, epoch) = cluster.claim().await;
     assert!(!owner.is_confirmed(SHARD, epoch), "no read has cached the lease");
     owner.barrier(SHARD).await.expect("leads");
@@ -460,7 +460,7 @@ async fn timeout_scales_with_entry_size() {
 /// lane.
 #[tokio::test(start_paused = true)]
 async fn heartbeats_get_through_when_data_lane_is_full() {
-    let cluster = Cluster::on(&Default::default()).await;
+    let cluster = Cluster::of_three().await;
     let (owner, _) = cluster.claim().await;
     wait_until_replicated(&owner).await;
     let replica = owner.replica(SHARD).expect("runs");
@@ -495,7 +495,7 @@ async fn lease_is_measured_from_before_probe_is_sent() {
 /// quorum, and the replica, which the leader believed to have them, stopped following. Fix: a
 /// replica that has the checkpoint's cut entry needs no checkpoint, and entries that continue a
 /// checkpoint are kept.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn checkpoint_keeps_later_entries() {
     let cluster = Cluster::new(2).await;
     let timeout = Duration::from_secs(1);
@@ -598,7 +598,7 @@ async fn checkpoint_survives_long_delay_between_chunks() {
 /// released entries and got another checkpoint; and a slow follower kept its leader from releasing
 /// anything. Fix: the log is retained for live members until too many segments are waiting, after
 /// which they are sent no more of it.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn log_is_retained_for_lagging_members_up_to_a_limit() {
     let cluster = Cluster::of_three().await;
     let (owner, epoch) = cluster.claim().await;
@@ -623,7 +623,7 @@ async fn log_is_retained_for_lagging_members_up_to_a_limit() {
 /// Cause: a leader stopped in joint consensus, and its successor left the group in that state.
 /// Consequence: the group still needed a quorum of the outgoing voters, and was lost with them.
 /// Fix: the current leader completes the change.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn leader_completes_abandoned_voter_change() {
     let (cluster, owner) = in_joint_consensus().await;
     assert!(owner.group(SHARD).changing);
@@ -718,7 +718,7 @@ async fn unproposed_writes_cause_backpressure() {
 /// Cause: a replica whose checkpoint had only just begun has a vote for its leader and nothing
 /// else. Consequence: if the other nodes were lost and this one was forced into a new cluster, the
 /// shard never got a leader. Fix: the vote is reset.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn forced_recovery_resets_shard_with_only_a_vote() {
     let disk = CrashDisk::default();
     let (log, _requests) = NodeLog::open(log_config(), env(&disk, 1)).await.expect("opens");
@@ -736,7 +736,7 @@ async fn forced_recovery_resets_shard_with_only_a_vote() {
 
 #[tokio::test(start_paused = true)]
 async fn writes_wait_briefly_for_the_entry_in_flight() {
-    let cluster = Cluster::on(&Default::default()).await;
+    let cluster = Cluster::of_three().await;
     let (owner, epoch) = cluster.claim().await;
     settle().await;
     let first = owner.group(SHARD).last_index.expect("a claim");

@@ -14,15 +14,14 @@ fn write(key: &str, epoch: Term, expected: u64) -> AppendBatch {
 }
 
 /// Returns the names of the files that contain the erased entity's key or data.
-fn traces(dir: &Path) -> Vec<String> {
-    let files = std::fs::read_dir(dir).expect("a directory").map(|it| it.expect("an entry").path());
-    let has_trace = |path: &std::path::PathBuf| {
-        std::fs::read(path).unwrap_or_default().windows(7).any(|bytes| bytes == b"secret-")
+fn traces(disk: &CrashDisk) -> Vec<String> {
+    let has_trace = |name: &String| {
+        disk.read(&log_config().dir.join(name)).windows(7).any(|bytes| bytes == b"secret-")
     };
-    files.filter(has_trace).map(|path| path.display().to_string()).collect()
+    disk.names().into_iter().filter(has_trace).collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn replicas_agree_whenever_each_of_them_purges() {
     let cluster = Cluster::of_three().await;
     let owner = cluster.owner().await;
@@ -42,8 +41,8 @@ async fn replicas_agree_whenever_each_of_them_purges() {
         record(&*owner, Erasure::of(&secret, 1), epoch, Timestamp(0)).await.expect("recorded");
     }
     assert_eq!(purge(0).await, 1, "only the file with the entity is rewritten");
-    assert_eq!(traces(cluster._dirs[0].path()), [""; 0]);
-    assert!(!traces(cluster._dirs[1].path()).is_empty());
+    assert_eq!(traces(&cluster.disks[0]), [""; 0]);
+    assert!(!traces(&cluster.disks[1]).is_empty());
 
     // A purged replica must not accept the first, nor the others the second.
     for expected in [0, 2] {
@@ -76,7 +75,7 @@ async fn replicas_agree_whenever_each_of_them_purges() {
     // The rejected writes have put the key into a segment again.
     for n in 0..3 {
         purge(n).await;
-        assert_eq!(traces(cluster._dirs[n].path()), [""; 0]);
+        assert_eq!(traces(&cluster.disks[n]), [""; 0]);
     }
     cluster.end().await;
 }

@@ -162,7 +162,7 @@ impl Transport for TestTransport {
 struct Cluster {
     net: Arc<Net>,
     nodes: Vec<Arc<LogJournal>>,
-    _dirs: Vec<tempfile::TempDir>,
+    disks: Vec<CrashDisk>,
 }
 
 const SHARD: ShardId = ShardId(0);
@@ -171,38 +171,25 @@ fn member(n: u32) -> Member {
     Member::new(n, 1)
 }
 
-fn config(dir: &Path) -> LogConfig {
-    LogConfig { shards: 1, segment_bytes: 1 << 20, ..LogConfig::new(dir) }
-}
-
 /// Returns the settings of a log on a simulated disk.
 fn log_config() -> LogConfig {
-    config(Path::new("/log"))
+    LogConfig { shards: 1, segment_bytes: 1 << 20, ..LogConfig::new("/log") }
 }
 
 impl Cluster {
+    /// Starts nodes on simulated disks, without a group.
     async fn new(nodes: u32) -> Self {
         let mut cluster = Self::default();
         for n in 1..=nodes {
-            let dir = tempfile::tempdir().expect("a temporary directory");
-            cluster.nodes.push(open(&cluster.net, n, config(dir.path()), Env::production()).await);
-            cluster._dirs.push(dir);
+            let disk = CrashDisk::default();
+            cluster.nodes.push(cluster.open(n, &disk, u64::from(n)).await);
+            cluster.disks.push(disk);
         }
         cluster
     }
 
     async fn of_three() -> Self {
         let cluster = Self::new(3).await;
-        cluster.initialize(3).await;
-        cluster
-    }
-
-    /// Starts three nodes on simulated disks.
-    async fn on(disks: &[CrashDisk; 3]) -> Self {
-        let mut cluster = Self::default();
-        for (n, disk) in (1..).zip(disks) {
-            cluster.nodes.push(cluster.open(n, disk, u64::from(n)).await);
-        }
         cluster.initialize(3).await;
         cluster
     }
@@ -343,7 +330,7 @@ async fn payloads(node: &LogJournal) -> Vec<Bytes> {
     records.map(|record| record.event.payload).collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn appends_are_readable_on_all_replicas_after_barrier() {
     let cluster = Cluster::of_three().await;
     let (owner, epoch) = cluster.claim().await;
@@ -367,7 +354,7 @@ async fn appends_are_readable_on_all_replicas_after_barrier() {
     cluster.end().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn early_notice_and_wait_for_all_voters_are_separate_from_the_commit() {
     let cluster = Cluster::of_three().await;
     let (owner, epoch) = cluster.claim().await;
@@ -392,7 +379,7 @@ async fn early_notice_and_wait_for_all_voters_are_separate_from_the_commit() {
     cluster.end().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn partitioned_leader_is_replaced_and_fenced() {
     let cluster = Cluster::of_three().await;
     let (owner, epoch) = cluster.claim().await;
@@ -426,7 +413,7 @@ async fn partitioned_leader_is_replaced_and_fenced() {
     cluster.end().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn leadership_transfer_and_membership_change() {
     let cluster = Cluster::new(4).await;
     cluster.initialize(1).await;
@@ -456,7 +443,7 @@ async fn leadership_transfer_and_membership_change() {
 /// reads under its lease while its successor was writing, which caused stale reads in 12 of 50,000
 /// simulated runs. Fix: a replica that may have made a promise neither grants nor requests votes
 /// for one lease period after it starts.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn restarted_replica_honors_leader_lease() {
     let mut cluster = Cluster::of_three().await;
     let (owner, _) = cluster.claim().await;
@@ -466,8 +453,8 @@ async fn restarted_replica_honors_leader_lease() {
 
     let mut replication = Replication::new(cluster.net.transport(me));
     replication.timing = Timing { heartbeat_ms: 50, election_min_ms: 150, election_max_ms: 2_000 };
-    let config = config(cluster._dirs[index].path());
-    let again = LogJournal::open_replicated(config, Env::production(), replication).await;
+    let env = env(&cluster.disks[index], 9);
+    let again = LogJournal::open_replicated(log_config(), env, replication).await;
     cluster.nodes[index] = again.expect("opens");
 
     let (requester, _wanted) = Peers::new(cluster.net.transport(member(9)));
@@ -481,7 +468,7 @@ async fn restarted_replica_honors_leader_lease() {
             Ok(Response::Vote(_)) => break,
             other => tracing::debug!(?other, "the replica is not up yet"),
         }
-        tokio::task::yield_now().await;
+        sleep(Duration::from_millis(5)).await;
     }
     assert!(rejected > 0, "the replica voted immediately");
     cluster.end().await;
@@ -491,7 +478,7 @@ async fn restarted_replica_honors_leader_lease() {
 /// readers was repaired. Consequence: a follower with damage at that location failed, restarted and
 /// failed at the same entry indefinitely. Fix: it fetches the files from another replica and
 /// continues.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn follower_that_cannot_apply_entry_is_repaired() {
     let mut cluster = Cluster::of_three().await;
     let (owner, epoch) = cluster.claim().await;
@@ -502,18 +489,15 @@ async fn follower_that_cannot_apply_entry_is_repaired() {
     follower.maintain().await.expect("sealed");
     follower.shutdown().await;
 
-    let dir = cluster._dirs[index].path();
-    let files = std::fs::read_dir(dir).expect("a directory").map(|it| it.expect("a file").path());
-    let mut sealed = files.filter(|path| path.extension().is_some_and(|of| of == "sealed"));
-    let sealed = sealed.next().expect("a sealed file");
-    let mut bytes = std::fs::read(&sealed).expect("readable");
-    // The last occurrence of the entity's name is in the file's index of its events.
-    let named = bytes.windows(5).rposition(|word| word == b"order");
-    bytes[named.expect("the file contains the entity's name")] ^= 1;
-    std::fs::write(&sealed, bytes).expect("written");
+    let disk = &cluster.disks[index];
+    let sealed = disk.names().into_iter().find(|name| name.ends_with(".sealed"));
+    disk.change(&log_config().dir.join(sealed.expect("a sealed file")), |bytes| {
+        // The last occurrence of the entity's name is in the file's index of its events.
+        let named = bytes.windows(5).rposition(|word| word == b"order");
+        bytes[named.expect("the file contains the entity's name")] ^= 1;
+    });
 
-    cluster.nodes[index] =
-        open(&cluster.net, index as u32 + 1, config(dir), Env::production()).await;
+    cluster.nodes[index] = cluster.open(index as u32 + 1, disk, 9).await;
     owner.append(batch(epoch, 1, "b")).await.expect("appended");
     until_readable(&cluster.nodes[index]).await;
     assert_eq!(payloads(&cluster.nodes[index]).await, ["a", "b"]);
@@ -526,8 +510,8 @@ async fn follower_that_cannot_apply_entry_is_repaired() {
 /// are replaced if the read error recurs.
 #[tokio::test(start_paused = true)]
 async fn follower_with_read_errors_is_repaired() {
-    let disks = [(); 3].map(|()| CrashDisk::default());
-    let mut cluster = Cluster::on(&disks).await;
+    let mut cluster = Cluster::of_three().await;
+    let disks = cluster.disks.clone();
     let (owner, epoch) = cluster.claim().await;
     owner.append(batch(epoch, 0, "a")).await.expect("appended");
     let index = cluster.nodes.iter().position(|node| !Arc::ptr_eq(node, &owner)).expect("one");
@@ -553,8 +537,8 @@ async fn follower_with_read_errors_is_repaired() {
 /// the log is stopped first if an engine does not stop in time.
 #[tokio::test(start_paused = true)]
 async fn node_with_full_disk_shuts_down() {
-    let disks = [(); 3].map(|()| CrashDisk::default());
-    let cluster = Cluster::on(&disks).await;
+    let cluster = Cluster::of_three().await;
+    let disks = cluster.disks.clone();
     let (owner, epoch) = cluster.claim().await;
     let at = cluster.index_of(&owner);
     let (full, other) = ((at + 1) % 3, (at + 2) % 3);
@@ -687,7 +671,7 @@ async fn stopped_replica_does_not_pin_segments() {
 /// elections are disabled while a replica follows a leader.
 #[tokio::test(start_paused = true)]
 async fn follower_is_woken_only_by_its_leader() {
-    let cluster = Cluster::on(&Default::default()).await;
+    let cluster = Cluster::of_three().await;
     let (owner, _) = cluster.claim().await;
     let follower = cluster.nodes.iter().find(|node| !Arc::ptr_eq(node, &owner)).expect("one");
     follower.barrier(SHARD).await.expect("reaches the leader");
@@ -707,7 +691,7 @@ async fn follower_is_woken_only_by_its_leader() {
 /// Cause: a leader does not step down when the others are unreachable, so it reported itself as
 /// leader forever. Consequence: the last node of a cluster reported that it was ready but served
 /// nothing. Fix: it reports itself only while a quorum acknowledges it.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn leader_without_quorum_reports_no_leader() {
     let cluster = Cluster::of_three().await;
     let owner = cluster.owner().await;
@@ -725,7 +709,7 @@ async fn leader_without_quorum_reports_no_leader() {
 /// restart, and its node never became ready again. Fix: a replica without leader contact asks its
 /// peers for the membership. If it is added again, the leader contacts it and it rejoins
 /// immediately.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn partitioned_replica_detects_its_removal() {
     let cluster = Cluster::new(4).await;
     let voters = cluster.initialize(3).await;
@@ -748,7 +732,7 @@ async fn partitioned_replica_detects_its_removal() {
 
 /// A lagging replica that does not know about a new member must not convince that member that it
 /// was removed.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn stale_membership_response_is_ignored() {
     let cluster = Cluster::new(4).await;
     let voters = cluster.initialize(3).await;
