@@ -29,7 +29,7 @@ use duractor_journal::{
     transport::{Channel, Event, Priority},
 };
 use futures_util::StreamExt;
-use link_kit::{CLUSTER, EventRecorder, Proxy, Site, wait_until};
+use link_kit::{CLUSTER, EventRecorder, Proxy, Site, pace_paused_clock, wait_until};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -120,6 +120,7 @@ async fn check_connection_flood(site: Site) {
     watch_log();
     // The default limit on macOS is 256.
     StdDisk.allow_open_files();
+    pace_paused_clock();
     let (victim, received) = start_victim(site.config(1)).await;
     let legitimate = site.start(2).await;
     let before = resident_bytes();
@@ -167,12 +168,12 @@ async fn check_connection_flood(site: Site) {
     victim.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn connection_flood_does_not_block_node_with_tls() {
     check_connection_flood(Site::tls()).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn connection_flood_does_not_block_node_without_tls() {
     check_connection_flood(Site::insecure()).await;
 }
@@ -317,10 +318,9 @@ async fn private_keys_are_readable_only_by_owner() {
 }
 
 fn client(site: &Site, number: u32) -> LinkConfig {
-    let listen = "127.0.0.1:0".parse().unwrap();
     let ca = DevCa::create(site.dir.path(), CLUSTER).unwrap();
     let files = Security::Tls(ca.client("web").unwrap());
-    LinkConfig::new(Member::new(FIRST_CLIENT + number, 1), CLUSTER, listen, files)
+    LinkConfig { me: Member::new(FIRST_CLIENT + number, 1), security: files, ..site.config(1) }
 }
 
 /// Clients are accepted only if enabled, and only up to `max_clients`.

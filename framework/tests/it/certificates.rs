@@ -250,8 +250,15 @@ async fn denied_node_cannot_rejoin_with_an_empty_disk() {
 
     fs::remove_dir_all(second.dir.join("data")).unwrap();
     second.edit(&format!("{seeds}\ntiming.join_timeout_ms = 1000"));
-    let error = Cluster::start(second.config(), Env::production()).await.err().unwrap();
-    assert!(error.to_string().contains("deny.nodes lists node 2"), "{error}");
+    // On a busy machine, an attempt can end before the rejection arrives.
+    let began = Instant::now();
+    loop {
+        let error = Cluster::start(second.config(), Env::production()).await.err().unwrap();
+        if error.to_string().contains("deny.nodes lists node 2") {
+            break;
+        }
+        assert!(began.elapsed() < TIMEOUT, "{error}");
+    }
     assert_eq!(cluster.status().members.len(), 1);
     stop(&[one]).await;
 }

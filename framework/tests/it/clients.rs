@@ -66,8 +66,7 @@ impl Site {
     }
 
     async fn client(&self, name: &str, seeds: &[String]) -> Result<Client, ClusterError> {
-        let config = self.config(&self.ca.client(name).unwrap(), seeds);
-        let config = config.set("timing.join_timeout_ms", "3000").load().unwrap();
+        let config = self.config(&self.ca.client(name).unwrap(), seeds).load().unwrap();
         Client::connect(config, Env::production()).await
     }
 }
@@ -82,6 +81,17 @@ async fn connected(count: u32) -> (Site, Vec<Member>, Client) {
 
 fn leads(member: &Member, shard: u16) -> bool {
     member.cluster.groups().group(ShardId(shard)).role == Role::Leader
+}
+
+/// Waits until a member leads the shard, and returns its index.
+async fn leader_of(members: &[Member], shard: u16) -> usize {
+    let mut leader = None;
+    wait_until("a leader", || {
+        leader = members.iter().position(|member| leads(member, shard));
+        leader.is_some()
+    })
+    .await;
+    leader.unwrap()
 }
 
 fn settled(members: &[Member], shard: u16, voters: usize) -> bool {
@@ -143,8 +153,7 @@ async fn client_watches_an_entity_across_the_loss_of_its_owner() {
         let lose_owner_and_add = async {
             let shard = counter.id().shard(SHARDS).0;
             if total == 2 {
-                wait_until("an owner", || members.iter().any(|it| leads(it, shard))).await;
-                let owner = members.iter().position(|it| leads(it, shard)).unwrap_or(0);
+                let owner = leader_of(&members, shard).await;
                 stop(vec![members.remove(owner)]).await;
             }
             let add = counter.ask(Add { by: 1 }).with_generated_request_id();
@@ -229,8 +238,8 @@ async fn client_queries_continue_through_leader_failure() {
     let mut live = client.events_of(query()).starting_now().live().started().await.unwrap();
     for n in 1..=6 {
         if n == 4 {
-            let leader = members.iter().position(|it| leads(it, entity.id().shard(SHARDS).0));
-            let gone = members.remove(leader.unwrap_or(0));
+            let leader = leader_of(&members, entity.id().shard(SHARDS).0).await;
+            let gone = members.remove(leader);
             gone.node.kill().await;
             gone.cluster.shutdown().await;
         }
@@ -284,14 +293,13 @@ async fn client_survives_handoff_and_leader_failure() {
     load.wait_for_progress("additions").await;
     // Graceful handoff. The shard may move back on its own, and the request is rejected if it is
     // already moving.
-    let from = members.iter().position(|member| leads(member, shard)).unwrap();
+    let from = leader_of(&members, shard).await;
     let to = members[(from + 1) % 3].cluster.me().node;
     let moved = members[from].cluster.hand_over(ShardId(shard), to).await;
     println!("handoff result: {moved:?}");
     load.wait_for_progress("additions after a handoff").await;
     // Kill the leader with commands in flight. The client may not know that this node leads.
-    wait_until("a leader", || members.iter().any(|member| leads(member, shard))).await;
-    let leader = members.iter().position(|member| leads(member, shard)).unwrap();
+    let leader = leader_of(&members, shard).await;
     let killed = members.remove(leader);
     killed.node.kill().await;
     killed.cluster.shutdown().await;
@@ -366,7 +374,9 @@ async fn wrong_certificate_kind_and_excess_clients_are_rejected() {
     // One client is accepted, and the next only after the first has disconnected. Both use the same
     // certificate.
     let first = site.client("web", &seed).await.unwrap();
-    assert_err!(site.client("web", &seed).await, ClusterError::TimedOut { .. });
+    let config = site.config(&site.ca.client("web").unwrap(), &seed);
+    let config = config.set("timing.join_timeout_ms", "3000").load().unwrap();
+    assert_err!(Client::connect(config, Env::production()).await, ClusterError::TimedOut { .. });
     assert_eq!(member.cluster.status().clients, 1);
     first.shutdown().await;
     let second = site.client("web", &seed).await.unwrap();

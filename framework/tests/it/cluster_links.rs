@@ -47,8 +47,8 @@ async fn settled(clusters: &[&Cluster], voters: &[Member]) {
 /// Appends an event on the node that leads the entity's shard.
 async fn append(clusters: &[&Cluster], entity: &EntityId, seq: u64) {
     let shard = entity.shard(SHARDS);
-    let mut last = None;
-    for _ in 0..200 {
+    let (began, mut last) = (Instant::now(), None);
+    while began.elapsed() < TIMEOUT {
         for cluster in clusters {
             let journal = cluster.journal();
             let epoch = match journal.claim(shard).await {
@@ -118,15 +118,11 @@ async fn cluster_lifecycle() {
         append(&all, entity, 6).await;
         // A group briefly has no leader during a leadership transfer.
         let shard = entity.shard(SHARDS);
-        let mut barrier = second.journal().barrier(shard).await;
-        for _ in 0..200 {
-            if barrier.is_ok() {
-                break;
-            }
+        let began = Instant::now();
+        while let Err(error) = second.journal().barrier(shard).await {
+            assert!(began.elapsed() < TIMEOUT, "{error}");
             sleep(millis(20)).await;
-            barrier = second.journal().barrier(shard).await;
         }
-        barrier.unwrap();
         assert_eq!(replay(&second, entity).await, ["1", "2", "3", "4", "5", "6"]);
     }
 

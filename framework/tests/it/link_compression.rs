@@ -71,7 +71,7 @@ async fn proxy(target: String, how: Changes) -> (String, JoinSet<()>) {
 /// Starts links that a slow test machine does not break, with a recorder on the cluster's channel.
 async fn peer(number: u32) -> (Arc<Links>, Arc<EventRecorder>) {
     let mut config = Site::insecure().config(number);
-    (config.silence_ms, config.heartbeat_ms, config.handshake_ms) = (120_000, 20_000, 30_000);
+    config.handshake_ms = 30_000;
     let links = Links::start(config).await.unwrap();
     let recorder = Arc::new(EventRecorder::default());
     links.listen(Channel::Cluster, recorder.clone());

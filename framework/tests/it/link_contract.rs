@@ -40,8 +40,6 @@ async fn listening(config: LinkConfig) -> Arc<Links> {
 impl Provider for Nodes {
     async fn start(&self, node: u32) -> Arc<dyn Transport> {
         let mut config = self.site.config(node);
-        // A held node is silent, but must not be considered down.
-        config.silence_ms = 60_000;
         let before = self.stopped.lock().unwrap().remove(&node);
         if let Some((address, _)) = &before {
             config.listen = *address;

@@ -6,7 +6,7 @@ use ractor::{Actor, ActorProcessingErr, ActorRef, SupervisionEvent};
 
 use crate::{
     common::*,
-    link_kit::{EventRecorder, Proxy, Site, wait_until},
+    link_kit::{EventRecorder, Proxy, Site, pace_paused_clock, wait_until},
 };
 
 async fn record_events(links: &Links) -> Arc<EventRecorder> {
@@ -103,9 +103,12 @@ async fn subscribers_see_peer_up_unreachable_and_back() {
 }
 
 /// The peer is silent, but its connections stay open.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn silent_peer_is_marked_down_within_timeout() {
-    let (_site, one, two) = two_nodes(Site::tls()).await;
+    pace_paused_clock();
+    let site = Site::tls();
+    let one = Links::start(site.default_config(1)).await.unwrap();
+    let two = Links::start(site.default_config(2)).await.unwrap();
     let recorder = record_events(&two).await;
     let proxy = Proxy::start(two.address()).await;
     one.reach(&proxy.address.to_string());
@@ -117,9 +120,7 @@ async fn silent_peer_is_marked_down_within_timeout() {
     let begun = Instant::now();
     until_down(&recorder, one.me(), session).await;
     let took = begun.elapsed();
-    println!("silence was detected after {took:?}");
-    assert!(took >= millis(300), "{took:?}");
-    assert!(took < secs(3), "{took:?}");
+    assert!((300..=600).contains(&took.as_millis()), "{took:?}");
     proxy.hold(false);
     wait_until("the peer has reconnected", || two.peers() == [one.me()]).await;
     stop([one, two]).await;
@@ -151,9 +152,7 @@ async fn broken_link_reconnects() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restarted_peer_replaces_its_stale_session() {
     let site = Site::tls();
-    let mut config = site.config(1);
-    config.silence_ms = 600_000;
-    let one = Links::start(config).await.unwrap();
+    let one = site.start(1).await;
     let recorder = record_events(&one).await;
     let two = site.start(2).await;
     let proxy = Proxy::start(one.address()).await;
@@ -187,15 +186,12 @@ async fn restarted_peer_replaces_its_stale_session() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn joining_process_does_not_take_over_member_link() {
     let site = Site::tls();
-    // Use long timeouts, so that no node is marked down for being slow.
-    let long_timeouts =
-        |node| LinkConfig { heartbeat_ms: 20_000, silence_ms: 600_000, ..site.config(node) };
-    let one = Links::start(long_timeouts(1)).await.unwrap();
+    let one = site.start(1).await;
     let recorder = record_events(&one).await;
-    let two = Links::start(long_timeouts(2)).await.unwrap();
+    let two = site.start(2).await;
     two.reach(&one.address().to_string());
     recorder.up(two.me()).await;
-    let joining_config = LinkConfig { me: Member::new(2, u32::MAX), ..long_timeouts(2) };
+    let joining_config = LinkConfig { me: Member::new(2, u32::MAX), ..site.config(2) };
     let newcomer = Links::start(joining_config).await.unwrap();
     newcomer.reach(&one.address().to_string());
     recorder.up(newcomer.me()).await;
@@ -211,18 +207,14 @@ async fn joining_process_does_not_take_over_member_link() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn old_incarnation_does_not_take_over_member_link() {
     let site = Site::tls();
-    let long_timeouts = |node, incarnation| LinkConfig {
-        me: Member::new(node, incarnation),
-        heartbeat_ms: 20_000,
-        silence_ms: 600_000,
-        ..site.config(node)
-    };
-    let one = Links::start(long_timeouts(1, 1)).await.unwrap();
+    let config =
+        |node, incarnation| LinkConfig { me: Member::new(node, incarnation), ..site.config(node) };
+    let one = Links::start(config(1, 1)).await.unwrap();
     let recorder = record_events(&one).await;
-    let new = Links::start(long_timeouts(2, 2)).await.unwrap();
+    let new = Links::start(config(2, 2)).await.unwrap();
     new.reach(&one.address().to_string());
     recorder.up(new.me()).await;
-    let old = Links::start(long_timeouts(2, 1)).await.unwrap();
+    let old = Links::start(config(2, 1)).await.unwrap();
     old.reach(&one.address().to_string());
     recorder.up(old.me()).await;
     assert_eq!(one.peers(), [old.me(), new.me()]);

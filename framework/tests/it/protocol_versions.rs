@@ -38,9 +38,7 @@ impl Observed {
 
 impl Connect for Observed {
     fn connect(&self, me: Member) -> BoxFuture<'_, Result<Arc<dyn Transport>, ClusterError>> {
-        // A slow test machine must not break the link.
-        let (heartbeat_ms, silence_ms) = (20_000, 60_000);
-        let config = LinkConfig { me, heartbeat_ms, silence_ms, ..Site::insecure().config(1) };
+        let config = LinkConfig { me, ..Site::insecure().config(1) };
         Box::pin(async move {
             let links = Links::start(config).await.unwrap();
             *self.0.lock().unwrap() = Some(links.clone());

@@ -241,6 +241,8 @@ mod tests {
 
     /// Long enough for unblocked bytes to arrive, in tests that expect none.
     const SHORT: Duration = Duration::from_millis(50);
+    /// A limit on waiting, so that a broken test fails instead of hanging.
+    const PATIENCE: Duration = Duration::from_secs(60);
 
     /// Starts a proxy between two nodes, with node 2 listening.
     async fn network() -> (Proxy, TcpListener) {
@@ -255,9 +257,8 @@ mod tests {
     }
 
     async fn carried(from: &mut TcpStream, to: &mut TcpStream) -> bool {
-        let mut byte = [0];
         from.write_all(b"x").await.is_ok()
-            && matches!(timeout(SHORT, to.read(&mut byte)).await, Ok(Ok(1)))
+            && matches!(timeout(PATIENCE, to.read(&mut [0])).await, Ok(Ok(1)))
     }
 
     #[tokio::test]
@@ -268,7 +269,7 @@ mod tests {
         assert!(carried(&mut one, &mut two).await && carried(&mut two, &mut one).await);
         proxy.cut(1, 2, Cut::Stall);
         assert!(carried(&mut two, &mut one).await);
-        assert!(!carried(&mut one, &mut two).await);
+        assert!(timeout(SHORT, carried(&mut one, &mut two)).await.is_err());
         proxy.heal();
         let mut byte = [0];
         two.read_exact(&mut byte).await.expect("the stalled byte arrives");

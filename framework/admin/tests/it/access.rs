@@ -184,6 +184,7 @@ async fn router_can_be_mounted_in_the_application() {
     };
     assert_eq!(get("/", "").await.body, "app");
     assert_eq!(get("/admin/api/v1/cluster/status", "").await.status, 401);
-    assert_eq!(get("/admin/api/v1/cluster/status", ROOT).await.body["health"], "healthy");
+    let status = get("/admin/api/v1/cluster/status", ROOT).await.body;
+    assert!(is_healthy(&status), "{status}");
     served.node.shutdown().await;
 }

@@ -7,7 +7,7 @@ async fn any_node_reports_on_and_changes_the_whole_cluster() {
     let mut nodes = cluster(4, &[("node.version", "1.2.0")], |node| node).await;
     for served in &nodes {
         // With four nodes and three replicas, a node lacks some of the shards.
-        let is_safe = |it: &Value| it["health"] == "healthy" && it["failures_survived"] == 1;
+        let is_safe = |it: &Value| is_healthy(it) && it["failures_survived"] == 1;
         let status = served.until(STATUS, is_safe).await;
         assert_eq!(column(&status["nodes"], "node"), json!([1, 2, 3, 4]));
         assert!(column(&status["shards"], "leader").as_array().unwrap().iter().all(Value::is_u64));
@@ -38,7 +38,7 @@ async fn any_node_reports_on_and_changes_the_whole_cluster() {
     let plan = nodes[1].get("/api/v1/cluster/rebalance/plan?without=3").await;
     assert!(plan["suspended"].is_string(), "{plan}");
     assert!(column(&plan["moves"], "from").as_array().unwrap().contains(&json!([3])), "{plan}");
-    let is_idle = |it: &Value| it["health"] == "healthy" && it["rebalance"]["moves"] == json!([]);
+    let is_idle = |it: &Value| is_healthy(it) && it["rebalance"]["moves"] == json!([]);
     let status = nodes[0].until(STATUS, is_idle).await;
     let shard = &status["shards"][1];
     let is_follower = |it: &&Value| it["voter"] == true && it["node"] != shard["leader"];

@@ -6,14 +6,6 @@ use duractor::Seq;
 
 use crate::prelude::*;
 
-/// Keeps a busy machine from causing elections.
-const TIMING: &[(&str, &str)] = &[
-    ("timing.heartbeat_ms", "100"),
-    ("timing.election_min_ms", "600"),
-    ("timing.election_max_ms", "1200"),
-    ("timing.peer_timeout_ms", "2000"),
-];
-
 /// The value of each series, by its name and labels.
 type Samples = BTreeMap<String, f64>;
 
@@ -149,7 +141,7 @@ mod slow {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     #[ignore = "slow; .ci/full runs it"]
     async fn stopped_follower_lags_in_entries_and_time() {
-        let mut nodes = cluster(3, TIMING, |it| it).await;
+        let mut nodes = cluster(3, &[], |it| it).await;
         write(&nodes[0], 20).await;
         let stats = nodes[1].get("/api/v1/cluster/stats").await;
         let counts =
@@ -190,7 +182,7 @@ mod slow {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     #[ignore = "slow; .ci/full runs it"]
     async fn series_of_departed_shards_and_peers_are_removed() {
-        let nodes = cluster(4, TIMING, |it| it).await;
+        let nodes = cluster(4, &[], |it| it).await;
         let has_others = |samples: &Samples| {
             select(samples, &["shard=\""]).len() > select(samples, &["shard=\"0\""]).len()
         };

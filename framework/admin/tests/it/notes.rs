@@ -1,4 +1,5 @@
-//! A test entity, and operations on its node. The tests of `duractor-cli` include this file too.
+//! A test entity, and settings and operations for its node. The tests of `duractor-cli` include
+//! this file too.
 
 use std::{
     path::{Path, PathBuf},
@@ -7,9 +8,26 @@ use std::{
 
 use duractor::{EntityId, JournalError, prelude::*};
 use duractor_journal::{AppendBatch, NewEvent, Term};
+use serde_json::Value;
 
 /// A limit on waiting, so that a broken test fails instead of hanging.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The timing of a cluster that settles quickly, and in which a busy machine causes no elections.
+pub(crate) const TIMING: &[(&str, &str)] = &[
+    ("timing.settle_ms", "200"),
+    ("timing.heartbeat_ms", "100"),
+    ("timing.election_min_ms", "600"),
+    ("timing.election_max_ms", "1200"),
+    ("timing.peer_timeout_ms", "2000"),
+];
+
+/// Returns whether a status is healthy, or degraded only because this machine's disk is almost full.
+pub(crate) fn is_healthy(status: &Value) -> bool {
+    let problems = status["problems"].as_array().unwrap();
+    status["health"] == if problems.is_empty() { "healthy" } else { "degraded" }
+        && problems.iter().all(|it| it.to_string().contains("the disk is almost full"))
+}
 
 #[derive(Event)]
 pub(crate) struct Noted {
@@ -43,7 +61,7 @@ impl Handle<Note> for Notes {
 /// Adds a note, and returns how many the entity has.
 pub(crate) async fn note(node: &Node, key: &str, text: &str) -> usize {
     let notes = node.entity::<Notes>(key).unwrap();
-    notes.ask(Note(text.to_owned())).with_generated_request_id().await.unwrap()
+    notes.ask(Note(text.to_owned())).with_generated_request_id().timeout(PATIENCE).await.unwrap()
 }
 
 /// Appends events to an entity that is not in memory. `node` must own its shard.

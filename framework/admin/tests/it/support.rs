@@ -22,7 +22,10 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tokio::{net::TcpListener, time::timeout};
 
-pub(crate) use crate::notes::{Note, Noted, Notes, PATIENCE, append, files_with, note, quarantine};
+use crate::notes::TIMING;
+pub(crate) use crate::notes::{
+    Note, Noted, Notes, PATIENCE, append, files_with, is_healthy, note, quarantine,
+};
 
 pub(crate) const STATUS: &str = "/api/v1/cluster/status";
 
@@ -117,9 +120,8 @@ pub(crate) async fn cluster(
             ("net.listen", &addresses[at]),
             ("net.insecure", "true"),
             ("discovery.seeds", if at == 0 { "" } else { &addresses[0] }),
-            ("timing.settle_ms", "200"),
         ];
-        let config = config(&dir, &[&own, settings].concat());
+        let config = config(&dir, &[&own, TIMING, settings].concat());
         let builder = Node::clustered(config.clone()).bootstrap(at == 0);
         Served::start(dir, config, register(builder)).await
     };
@@ -131,7 +133,7 @@ pub(crate) async fn cluster(
     let is_settled = |status: &Value| {
         let shards = status["shards"].as_array().unwrap();
         let replicas = count.min(status["replication"].as_u64().unwrap() as usize);
-        status["health"] == "healthy"
+        is_healthy(status)
             && status["failures_survived"] == (replicas - 1) / 2
             && shards.iter().all(|shard| voters(shard) == replicas)
             && status["rebalance"]["moves"] == Value::Array(Vec::new())

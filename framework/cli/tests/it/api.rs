@@ -251,7 +251,8 @@ async fn json_keeps_untrusted_text_and_lists_are_paged() {
         served.note(key, PAYLOAD).await;
     }
     let arguments = format!("--at http://{} status --json", served.address);
-    assert_eq!(run(served.dir.path(), &arguments).await.exits(0).json()["health"], "healthy");
+    let status = run(served.dir.path(), &arguments).await.exits(0).json();
+    assert!(is_healthy(&status), "{status}");
     for (argument, key) in [("KEY", KEY), ("..", ".."), ("-- -x", "-x")] {
         let page = served.run(&format!("--json entities events notes {argument}")).await;
         let page = page.exits(0).json();

@@ -21,8 +21,8 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-pub(crate) use crate::notes::{Noted, Notes, PATIENCE, files_with};
-use crate::notes::{note, quarantine};
+pub(crate) use crate::notes::{Noted, Notes, PATIENCE, files_with, is_healthy};
+use crate::notes::{TIMING, note, quarantine};
 
 pub(crate) const TOKEN: &str = "planted-token-5f1c";
 /// A key that needs encoding in a URL, and escaping on a terminal.
@@ -154,9 +154,8 @@ pub(crate) async fn cluster_with(
             ("tls.cert", &cert),
             ("tls.key", &key),
             ("discovery.seeds", if at == 0 { "" } else { &addresses[0] }),
-            ("timing.settle_ms", "200"),
         ];
-        let config = config(&dir, &[&own[..], if at == 2 { third } else { &[] }].concat());
+        let config = config(&dir, &[&own[..], TIMING, if at == 2 { third } else { &[] }].concat());
         Served::start(dir, config.clone(), add(Node::clustered(config).bootstrap(at == 0))).await
     };
     let mut nodes = vec![start(0).await];

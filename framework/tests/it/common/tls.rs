@@ -20,10 +20,16 @@ pub fn tls_settings(files: &TlsFiles, shards: u16, seeds: &str) -> Loader {
         .set("discovery.seeds", seeds)
 }
 
-/// Like [`tls_settings`], for a process that listens on any free port and settles quickly.
+/// Like [`tls_settings`], for a process that listens on any free port and settles quickly. A
+/// busy machine causes no elections, which would fail commands that have no request id.
 pub fn loopback_settings(files: &TlsFiles, shards: u16, seeds: &str) -> Loader {
-    let loader = tls_settings(files, shards, seeds);
-    loader.set("net.listen", "127.0.0.1:0").set("timing.settle_ms", "200")
+    tls_settings(files, shards, seeds)
+        .set("net.listen", "127.0.0.1:0")
+        .set("timing.settle_ms", "200")
+        .set("timing.heartbeat_ms", "100")
+        .set("timing.election_min_ms", "600")
+        .set("timing.election_max_ms", "1200")
+        .set("timing.peer_timeout_ms", "2000")
 }
 
 pub fn node_config(settings: Loader, number: u32, data_dir: &Path) -> Config {

@@ -57,7 +57,12 @@ impl Site {
         }
     }
 
+    /// Returns settings with which a busy machine cannot make a peer look silent.
     pub fn config(&self, node: u32) -> LinkConfig {
+        LinkConfig { heartbeat_ms: 20_000, silence_ms: 600_000, ..self.default_config(node) }
+    }
+
+    pub fn default_config(&self, node: u32) -> LinkConfig {
         let listen = "127.0.0.1:0".parse().unwrap();
         LinkConfig::new(Member::new(node, 1), CLUSTER, listen, self.security(node))
     }
@@ -180,6 +185,21 @@ async fn pass(
             _ => return,
         }
     }
+}
+
+/// Lets a test with real sockets measure time on the paused clock, whatever the machine's load.
+///
+/// The clock advances only while all tasks are idle. This limits it to one millisecond for each
+/// real one, so that it does not skip to a timeout while bytes are in transit.
+#[allow(clippy::disallowed_methods, reason = "the paused clock is paced by the real one")]
+pub fn pace_paused_clock() {
+    const STEP: std::time::Duration = std::time::Duration::from_millis(1);
+    tokio::spawn(async {
+        loop {
+            tokio::time::sleep(STEP).await;
+            std::thread::sleep(STEP);
+        }
+    });
 }
 
 /// Timeout for every wait in the link tests.

@@ -44,7 +44,8 @@ pub(crate) async fn run(run: &Run, args: &Append) -> Result {
     Ok(())
 }
 
-/// The measurement window. Only calls that end within it are counted.
+/// The measurement window. Only calls that end within it are counted. If none does, as on a stalled
+/// machine, the next one is, so that the result shows a long latency instead of zeros.
 #[derive(Clone, Copy)]
 pub(crate) struct Window {
     start: Instant,
@@ -62,13 +63,10 @@ impl Window {
     /// Records a call that just ended. Returns `false` if the window has closed.
     pub(crate) fn note(&self, latency: &Latency, task: usize, began: Instant) -> bool {
         let now = Instant::now();
-        if now >= self.end {
-            return false;
-        }
-        if now >= self.start {
+        if (self.start..self.end).contains(&now) || now >= self.end && latency.is_empty() {
             latency.record(task, now - began);
         }
-        true
+        now < self.end
     }
 }
 

@@ -33,6 +33,10 @@ impl Latency {
         lock(&self.parts[task % PARTS]).saturating_record(nanos);
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.parts.iter().all(|part| lock(part).is_empty())
+    }
+
     /// Removes and returns what was recorded.
     pub(crate) fn take(&self) -> Counts {
         let mut counts = Counts::new();

@@ -113,7 +113,11 @@ impl Cluster {
             let ready = status["nodes"].as_array()?.iter().filter(|node| node["ready"] == true);
             let spare = if status["replication"] == 0 { n - 1 } else { (n.min(3) - 1) / 2 };
             let is_replicated = status["failures_survived"] == spare;
-            (status["health"] == "healthy" && ready.count() == n && is_replicated).then_some(())
+            // The free space of this machine's disk does not matter.
+            let is_about_disk = |it: &Value| it.to_string().contains("the disk is almost full");
+            let is_healthy = status["health"] != "unavailable"
+                && status["problems"].as_array()?.iter().all(is_about_disk);
+            (is_healthy && ready.count() == n && is_replicated).then_some(())
         };
         eventually("the cluster is healthy", is_complete).await;
     }

@@ -45,7 +45,9 @@ async fn singletons_and_schedules_report_their_progress() {
     })
     .await;
     let has_run = |it: &Value| {
-        it["schedules"][1]["last_ms"].is_u64() && it["schedules"][1]["running_ms"].is_null()
+        let tick = &it["schedules"][1];
+        let is_on_time = tick["last_ms"].as_u64().is_some_and(|ms| tick["next_ms"] == ms + 1_000);
+        is_on_time && tick["running_ms"].is_null()
     };
     let schedules = served.until("/api/v1/schedules", has_run).await["schedules"].take();
     assert_eq!(
@@ -56,7 +58,6 @@ async fn singletons_and_schedules_report_their_progress() {
         fields(&schedules[0], &["last_ms", "next_ms"]),
         json!([null, 4_102_412_400_000_u64])
     );
-    assert_eq!(schedules[1]["next_ms"], schedules[1]["last_ms"].as_u64().unwrap() + 1_000);
 
     let has_failed = |it: &Value| {
         it["singletons"][0]["failures"] != 0 && it["singletons"][0]["running"] == false
