@@ -1,13 +1,10 @@
 //! Runs the demo at a small scale, with the real binary, child processes and SIGKILL.
 
-use std::{
-    io::{BufRead, BufReader},
-    net::TcpListener,
-    process::{Child, Command, Output, Stdio},
-};
+use std::process::Output;
 
-use duractor::link::dev::free_addresses;
 use orders::certs;
+
+use crate::prelude::*;
 
 fn demo(arguments: &[&str]) -> (Output, String) {
     run(&[&["--orders", "40", "--clients", "8"], arguments].concat())
@@ -15,12 +12,8 @@ fn demo(arguments: &[&str]) -> (Output, String) {
 
 fn run(arguments: &[&str]) -> (Output, String) {
     let data_dir = tempfile::tempdir().unwrap();
-    let run = Command::new(env!("CARGO_BIN_EXE_orders"))
-        .arg("demo")
-        .args(arguments)
-        .env("TMPDIR", data_dir.path())
-        .output()
-        .unwrap();
+    let mut demo = process::orders(&["demo"]).into_std();
+    let run = demo.args(arguments).env("TMPDIR", data_dir.path()).output().unwrap();
     let left: Vec<_> = data_dir.path().read_dir().unwrap().collect();
     assert!(left.is_empty(), "left behind: {left:?}");
     let text = String::from_utf8(run.stdout.clone()).unwrap();
@@ -40,25 +33,25 @@ fn passed((run, text): (Output, String)) -> String {
 }
 
 /// Sends SIGTERM to a server, which must then exit successfully.
-#[track_caller]
-fn terminate(server: &mut Child) {
-    let id = server.id().to_string();
-    assert!(Command::new("kill").args(["-TERM", &id]).status().unwrap().success());
-    assert!(server.wait().unwrap().success());
+async fn terminate(mut server: Child) {
+    process::signal(&server, "-TERM").await;
+    assert!(server.wait().await.unwrap().success());
 }
 
-/// Runs a server whose port is taken, and returns its exit code and its log.
-fn serve_on_taken_port(filter: &str) -> (Option<i32>, String) {
+/// Runs a standalone server that must fail, and returns its log.
+async fn fail_to_serve(listen: &str, data_dir: &Path, filter: &str) -> String {
+    let mut server = process::orders(&["serve", "--listen", listen, "--data"]);
+    server.arg(data_dir).env("RUST_LOG", filter).env_remove("NO_COLOR");
+    let output = server.output().await.unwrap();
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    String::from_utf8(output.stderr).unwrap()
+}
+
+/// Runs a server whose port is taken, and returns its log.
+async fn serve_on_taken_port(filter: &str) -> String {
+    let taken = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let data_dir = tempfile::tempdir().unwrap();
-    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-    let output = Command::new(env!("CARGO_BIN_EXE_orders"))
-        .args(["serve", "--listen", &taken.local_addr().unwrap().to_string(), "--data"])
-        .arg(data_dir.path())
-        .env("RUST_LOG", filter)
-        .env_remove("NO_COLOR")
-        .output()
-        .unwrap();
-    (output.status.code(), String::from_utf8(output.stderr).unwrap())
+    fail_to_serve(&taken.local_addr().unwrap().to_string(), data_dir.path(), filter).await
 }
 
 #[test]
@@ -87,70 +80,53 @@ fn check_detects_duplicated_request() {
     assert_eq!((row(&text, "lost"), row(&text, "doubled")), ("0", "1"), "{text}");
 }
 
-#[test]
-fn server_stops_on_sigterm_and_holds_port_and_directory_exclusively() {
+#[tokio::test]
+async fn server_stops_on_sigterm_and_holds_port_and_directory_exclusively() {
     let data_dir = tempfile::tempdir().unwrap();
-    let serve = |listen: &str, data_dir: &std::path::Path| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_orders"));
-        command.args(["serve", "--listen", listen, "--data"]).arg(data_dir);
-        command.stdout(Stdio::piped()).stderr(Stdio::piped()).env("RUST_LOG", "off");
-        command.spawn().unwrap()
-    };
-    let mut first = serve("127.0.0.1:0", data_dir.path());
-    let mut line = String::new();
-    BufReader::new(first.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
-    let address = line.trim().strip_prefix("listening on http://").unwrap().to_owned();
+    let mut first = process::orders(&["serve", "--listen=127.0.0.1:0", "--data"]);
+    let (first, url) = process::launch(first.arg(data_dir.path()).env("RUST_LOG", "off")).await;
+    let address = url.strip_prefix("http://").unwrap();
 
-    let failure = |child: Child| {
-        let output = child.wait_with_output().unwrap();
-        assert_eq!(output.status.code(), Some(1));
-        String::from_utf8(output.stderr).unwrap()
-    };
-    let same_dir = failure(serve("127.0.0.1:0", data_dir.path()));
+    let same_dir = fail_to_serve("127.0.0.1:0", data_dir.path(), "off").await;
     assert!(same_dir.contains("is in use by another process"), "{same_dir}");
     let elsewhere = tempfile::tempdir().unwrap();
-    let same_port = failure(serve(&address, elsewhere.path()));
+    let same_port = fail_to_serve(address, elsewhere.path(), "off").await;
     assert!(same_port.contains(&format!("cannot listen on {address}")), "{same_port}");
 
-    terminate(&mut first);
+    terminate(first).await;
 }
 
 /// Cause: signal handlers were installed only once the service was listening. Consequence: SIGTERM
 /// during startup killed the process in the middle of its work. Fix: the handlers are installed
 /// first.
-#[test]
-fn server_waiting_for_cluster_stops_on_sigterm() {
+#[tokio::test]
+async fn server_waiting_for_cluster_stops_on_sigterm() {
     let data_dir = tempfile::tempdir().unwrap();
     let dir = data_dir.path().to_owned();
     let options = certs::Options { dir, cluster: "never".into(), nodes: 2, first_port: 0 };
     let configs = certs::write(&options, &free_addresses(2).unwrap()).unwrap();
-    let mut server = Command::new(env!("CARGO_BIN_EXE_orders"))
-        .args(["serve", "--listen", "127.0.0.1:0", "--config"])
-        .arg(&configs[0])
-        .env("RUST_LOG", "info")
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
+    let mut server = process::orders(&["serve", "--listen=127.0.0.1:0", "--config"]);
+    server.arg(&configs[0]).env("RUST_LOG", "info").stderr(Stdio::piped());
+    let mut server = server.spawn().unwrap();
     // By its first log line, the handlers are installed. The other node never starts.
     let mut log = BufReader::new(server.stderr.take().unwrap());
-    log.read_line(&mut String::new()).unwrap();
-    terminate(&mut server);
+    log.read_line(&mut String::new()).await.unwrap();
+    terminate(server).await;
 }
 
 /// Cause: a listener error ended the service immediately. Consequence: the node was not shut down;
 /// in a cluster it handed off nothing, and the others had to detect its failure first. Fix: the
 /// error is returned after the shutdown.
-#[test]
-fn server_shuts_node_down_if_port_is_taken() {
-    let (code, log) = serve_on_taken_port("info");
-    assert_eq!(code, Some(1), "{log}");
+#[tokio::test]
+async fn server_shuts_node_down_if_port_is_taken() {
+    let log = serve_on_taken_port("info").await;
     assert!(log.contains("the node is shut down") && log.contains("cannot listen on"), "{log}");
 }
 
-#[test]
-fn piped_log_has_bare_identifiers_and_no_color_codes() {
+#[tokio::test]
+async fn piped_log_has_bare_identifiers_and_no_color_codes() {
     // The port is taken, so the server exits after its journal has elected itself in every shard.
-    let (_, log) = serve_on_taken_port("duractor=debug");
+    let log = serve_on_taken_port("duractor=debug").await;
     assert!(log.contains("shard=0 ") && !log.contains("shard=shard"), "{log}");
     assert!(!log.contains('\x1b'), "{log}");
 }
@@ -188,8 +164,9 @@ mod slow {
     #[ignore = "slow; .ci/full runs it"]
     fn incomplete_handoff_fails_the_demo() {
         let data_dir = tempfile::tempdir().unwrap();
-        let run = Command::new(env!("CARGO_BIN_EXE_orders"))
-            .args(["demo", "--orders", "40", "--clients", "2", "--nodes", "3", "--rolling"])
+        let run = process::orders(&["demo"])
+            .into_std()
+            .args(["--orders", "40", "--clients", "2", "--nodes", "3", "--rolling"])
             // This timeout is always too short. The nodes inherit it from the demo.
             .env("DURACTOR_CLUSTER_HAND_OVER_MS", "1")
             .env("TMPDIR", data_dir.path())

@@ -12,9 +12,8 @@ use crate::prelude::*;
 
 /// Runs the binary to completion and checks its exit code. Returns its stdout and stderr.
 async fn run(code: i32, arguments: &[&str]) -> (String, String) {
-    let mut program = Command::new(env!("CARGO_BIN_EXE_orders"));
     // The tests also check the default log output.
-    let done = program.args(arguments).env_remove("RUST_LOG").output().await.unwrap();
+    let done = process::orders(arguments).env_remove("RUST_LOG").output().await.unwrap();
     let [output, error] = [done.stdout, done.stderr].map(|it| String::from_utf8(it).unwrap());
     assert_eq!(done.status.code(), Some(code), "{arguments:?}: {error}");
     (output, error)
@@ -39,20 +38,9 @@ async fn start_with(data_dir: &Path, flags: &[&str], log: &str) -> (Child, Strin
     let dir = data_dir.to_owned();
     let options = certs::Options { dir, cluster: "one".into(), nodes: 1, first_port: 0 };
     let configs = certs::write(&options, &free_addresses(1).unwrap()).unwrap();
-    let mut node = Command::new(env!("CARGO_BIN_EXE_orders"))
-        .args(["serve", "--bootstrap", "--listen", "127.0.0.1:0", "--config"])
-        .arg(&configs[0])
-        .args(flags)
-        .env("RUST_LOG", log)
-        .stdout(Stdio::piped())
-        .stderr(if log == "off" { Stdio::inherit() } else { Stdio::piped() })
-        .kill_on_drop(true)
-        .spawn()
-        .unwrap();
-    let mut line = String::new();
-    BufReader::new(node.stdout.as_mut().unwrap()).read_line(&mut line).await.unwrap();
-    let url = line.trim().strip_prefix("listening on ").unwrap().to_owned();
-    (node, url)
+    let mut node = process::orders(&["serve", "--bootstrap", "--listen=127.0.0.1:0", "--config"]);
+    node.arg(&configs[0]).args(flags).env("RUST_LOG", log);
+    process::launch(node.stderr(if log == "off" { Stdio::inherit() } else { Stdio::piped() })).await
 }
 
 #[tokio::test]

@@ -57,19 +57,10 @@ async fn one_trace_covers_request_command_and_delivery() {
     let endpoint = format!("http://{collector}");
 
     let dir = tempfile::tempdir().unwrap();
-    let mut server = Command::new(env!("CARGO_BIN_EXE_orders"))
-        .args(["serve", "--listen", "127.0.0.1:0", "--data"])
-        .arg(dir.path())
-        .env_clear()
-        .envs([("OTEL_EXPORTER_OTLP_ENDPOINT", &*endpoint), ("OTEL_BSP_SCHEDULE_DELAY", "50")])
-        .stdout(Stdio::piped())
-        .stderr(Stdio::null())
-        .kill_on_drop(true)
-        .spawn()
-        .unwrap();
-    let mut lines = BufReader::new(server.stdout.take().unwrap()).lines();
-    let line = timeout(WAIT_TIMEOUT, lines.next_line()).await.unwrap().unwrap().unwrap();
-    let url = line.strip_prefix("listening on ").unwrap();
+    let mut server = process::orders(&["serve", "--listen=127.0.0.1:0", "--data"]);
+    server.arg(dir.path()).env_clear().stderr(Stdio::null());
+    server.envs([("OTEL_EXPORTER_OTLP_ENDPOINT", &*endpoint), ("OTEL_BSP_SCHEDULE_DELAY", "50")]);
+    let (mut server, url) = timeout(WAIT_TIMEOUT, process::launch(&mut server)).await.unwrap();
 
     let request = Request::post(format!("{url}/orders/1/checkout"))
         .header("content-type", "application/json")

@@ -25,4 +25,4 @@ pub(crate) use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-pub(crate) use crate::common::{Reply, Service, code, serve};
+pub(crate) use crate::common::{Reply, Service, code, process, serve};

@@ -1,5 +1,7 @@
 //! An in-process server and a raw TCP client.
 
+pub(crate) mod process;
+
 use std::future::pending;
 
 use duractor_sinks::embedded::ReadModel;

@@ -4,10 +4,8 @@ use super::{Cluster, attempt, eventually, postgres_server::PostgresServer, reque
 use crate::prelude::*;
 
 fn demo(url: &str, more: &[&str]) -> Command {
-    let mut demo = Command::new(env!("CARGO_BIN_EXE_orders"));
-    demo.args(["demo", "--nodes", "3", "--clients", "8", "--journal-url", url]).args(more);
-    demo.stdout(Stdio::piped()).kill_on_drop(true);
-    demo
+    let demo = ["demo", "--nodes", "3", "--clients", "8", "--journal-url", url];
+    process::orders(&[&demo, more].concat())
 }
 
 #[tokio::test]

@@ -69,9 +69,8 @@ impl Cluster {
         let (path, cluster) = (dir.path().to_owned(), "orders".to_owned());
         let options = certs::Options { dir: path, cluster, nodes: n as u16, first_port: 0 };
         let command = |(at, config): (usize, &PathBuf)| {
-            let mut command = Command::new(env!("CARGO_BIN_EXE_orders"));
+            let mut command = process::orders(&["serve", "--listen", &service[at].to_string()]);
             command
-                .args(["serve", "--listen", &service[at].to_string()])
                 .args(["--admin", &admin[at].to_string()])
                 .args((at == 0).then_some("--bootstrap"))
                 .arg("--config")
@@ -82,8 +81,7 @@ impl Cluster {
                 .env("DURACTOR_CLUSTER_SHARDS", "6")
                 .env("DURACTOR_TIMING_SETTLE_MS", "200")
                 .envs(variables.iter().copied())
-                .stdout(Stdio::null())
-                .kill_on_drop(true);
+                .stdout(Stdio::null());
             command
         };
         let configs = certs::write(&options, &ports[..n]).unwrap();
@@ -98,8 +96,7 @@ impl Cluster {
 
     /// Sends a signal, such as `-STOP`, to the process at this index.
     pub(crate) async fn signal(&self, at: usize, signal: &str) {
-        let id = self.processes[at].id().unwrap().to_string();
-        assert!(Command::new("kill").args([signal, &id]).status().await.unwrap().success());
+        process::signal(&self.processes[at], signal).await;
     }
 
     /// Waits until every node is ready and every shard has its replicas.

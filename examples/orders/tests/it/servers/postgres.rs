@@ -142,9 +142,8 @@ async fn demo_replaces_and_checks_its_table() {
     let database = PostgresServer::start().await;
     let stale = "CREATE SCHEMA orders_demo_v1; CREATE TABLE orders_demo_v1.orders ()";
     database.client().await.batch_execute(stale).await.unwrap();
-    let mut demo = Command::new(env!("CARGO_BIN_EXE_orders"));
-    demo.args(["demo", "--orders", "40", "--kills", "1", "--postgres", &database.url()]);
-    let output = demo.kill_on_drop(true).output().await.unwrap();
+    let demo = ["demo", "--orders", "40", "--kills", "1", "--postgres", &database.url()];
+    let output = process::orders(&demo).output().await.unwrap();
     let report = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success() && report.contains("matches 40 of 40 orders"), "{output:?}");
 }
