@@ -25,7 +25,7 @@ pub(crate) async fn open(
     env: Env,
 ) -> Result<SharedStorage, JournalError> {
     let new = new_cluster(&settings, &env);
-    let cluster = identify(&*database, &settings, new).await;
+    let cluster = identify(&*database, &settings, Some(new)).await;
     let cluster = cluster.map_err(|failure| rejected(&settings, failure))?;
     if let Some(RestoreRow { source, .. }) = cluster.restore {
         let reason = format!(
@@ -33,6 +33,13 @@ pub(crate) async fn open(
              restore finish, repeat it to resume it, or drop the schema"
         );
         return Err(rejected(&settings, Failure::Invalid(reason)));
+    }
+    if cluster.name == Config::default().cluster.name {
+        tracing::warn!(
+            schema = settings.schema,
+            "cluster.name is the default, so an unrelated deployment with this database and \
+             schema would join this cluster and share its data; give each new cluster its own name"
+        );
     }
     settings.shards = cluster.shards;
     let session = Session::new(database, settings, env);
@@ -76,12 +83,10 @@ pub(crate) fn rejected(settings: &BackendSettings, failure: Failure) -> JournalE
     }
 }
 
-/// Returns the cluster to create in an empty schema, if the settings allow one.
-pub(crate) fn new_cluster(settings: &BackendSettings, env: &Env) -> Option<Cluster> {
+/// Returns the cluster to create in an empty schema.
+pub(crate) fn new_cluster(settings: &BackendSettings, env: &Env) -> Cluster {
     let name = settings.cluster.clone();
-    let new = Cluster { id: env.entropy.next_u64(), name, shards: settings.shards, restore: None };
-    // Only the name keeps another deployment out of the schema.
-    (new.name != Config::default().cluster.name).then_some(new)
+    Cluster { id: env.entropy.next_u64(), name, shards: settings.shards, restore: None }
 }
 
 /// Returns the cluster that owns the schema, and creates `new` if there is none.
@@ -92,10 +97,7 @@ pub(crate) async fn identify(
 ) -> Result<Cluster, Failure> {
     let wanted = &settings.cluster;
     let Some(cluster) = database.prepare(new).await? else {
-        return Err(Failure::Invalid(format!(
-            "it has no cluster yet, and a new one cannot have the default name {wanted:?}, with \
-             which unrelated deployments would share their data; set cluster.name"
-        )));
+        return Err(Failure::Invalid("its cluster has just been dropped".into()));
     };
     if cluster.name != *wanted {
         return Err(Failure::Invalid(format!(

@@ -67,9 +67,7 @@ pub(crate) async fn begin(
 async fn enter(session: &Session, restore: &NewRestore) -> Result<u64, Failure> {
     let database = &session.database;
     database.prepare(None).await?;
-    if let Some(new) = new_cluster(&session.settings, &session.env) {
-        database.begin_restore(new, restore.clone()).await?;
-    }
+    database.begin_restore(new_cluster(&session.settings, &session.env), restore.clone()).await?;
     let (id, _) = unfinished(session, restore).await?;
     let polled = database.poll(Use::Lease, session.id, false).await?;
     session.enter(polled.timeline, polled.history.lineage);

@@ -1,4 +1,4 @@
-//! Settings that are rejected before a node reaches a database.
+//! Settings that a node rejects, and those that it must not reject.
 
 use std::{path::Path, sync::Arc};
 
@@ -16,6 +16,25 @@ use duractor_journal::{JournalError, Limits, MemoryJournal};
 use duractor_postgres::Postgres;
 use duractor_snapshot::MemorySnapshots;
 use futures_util::future::BoxFuture;
+
+use crate::common::store::Store;
+
+on_both!(default_name_is_refused_only_in_a_conflict);
+
+/// Cause: a new cluster needed a name other than the default. Consequence: the documented settings
+/// of an earlier release no longer started. Fix: the default name causes only a warning.
+async fn default_name_is_refused_only_in_a_conflict(store: &Store) {
+    let unnamed = || store.loader().set("cluster.name", Config::default().cluster.name);
+    let unnamed = || unnamed().set("journal.lease_ms", "3000");
+    let first = store.try_join(unnamed(), 1, None).await.unwrap();
+    let second = store.try_join(unnamed(), 2, None).await.unwrap();
+    assert_eq!(first.cluster_id, second.cluster_id);
+
+    let error = store.try_join(store.loader(), 3, None).await.err().unwrap();
+    assert!(error.to_string().contains("belongs to cluster \"duractor\""), "{error}");
+    let error = store.try_join(unnamed(), 1, None).await.err().unwrap();
+    assert!(matches!(error, JournalError::Locked { .. }), "{error}");
+}
 
 fn loader(dir: &Path) -> Loader {
     let unused = free_addresses(1).unwrap()[0];

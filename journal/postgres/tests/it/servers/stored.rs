@@ -27,7 +27,6 @@ fn rich(epoch: Term) -> AppendBatch {
 async fn version_1_opens() {
     let server = PostgresServer::start().await;
     execute(&server, include_str!("../../golden/schema-1.sql")).await;
-    // An existing cluster may have the default name.
     let storage = join(loader(&server.url()).set("cluster.name", "duractor"), 1).await;
     assert_eq!(count(&server, "duractor.migrations").await, 1, "its release can still open it");
     assert_eq!(seqs(&storage).await.unwrap(), [2, 3]);
@@ -43,8 +42,6 @@ async fn version_1_opens() {
 #[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn nodes_that_start_together_create_one_cluster() {
     let server = PostgresServer::start().await;
-    let error = open(loader(&server.url()).set("cluster.name", "duractor")).await.err().unwrap();
-    assert!(error.to_string().contains("set cluster.name"), "{error}");
     let with_shards =
         |shards: u16| open(loader(&server.url()).set("cluster.shards", shards.to_string()));
     let all = try_join_all((1..=8).map(with_shards)).await.unwrap();
