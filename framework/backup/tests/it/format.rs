@@ -1,5 +1,8 @@
 //! Locations in released formats must keep restoring.
 
+use duractor::config::witness::WitnessStore;
+use duractor_backup::witness::Witness;
+
 use crate::prelude::*;
 
 pub(crate) const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden");
@@ -32,6 +35,15 @@ async fn format_1_restores() {
     assert_eq!(note::<PRIVATE>(&node, "a", "").await, ["1", "2", "3"]);
     assert_erased::<PRIVATE>(&node, "erased").await;
     node.shutdown().await;
+}
+
+#[tokio::test]
+async fn witness_of_format_1_is_read() {
+    let witness = Witness::open(&format!("file://{GOLDEN}/witness-1"), &Env::production()).unwrap();
+    let (version, record) = witness.newest(0x7636_55c4_b5fb_d508).await.unwrap().unwrap();
+    let seat = r#"{"member":{"node":1,"incarnation":1},"token":4288608640357309837}"#;
+    let expected = format!(r#"{{"format":1,"in_sync":[{seat}],"claim":7145568239933108743}}"#);
+    assert_eq!((version, String::from_utf8(record).unwrap()), (3, expected));
 }
 
 /// Mutates real objects, whole and without their envelope, and passes them to the fuzz entries.

@@ -5,7 +5,9 @@
 mod app;
 mod archive;
 mod growing;
+mod pairs;
 mod split;
+mod work;
 mod writer;
 
 use std::{
@@ -17,7 +19,10 @@ use std::{
 use duractor::{CoordinationError, Node, Seq, cluster::Cluster};
 use futures_util::future::join_all;
 use tempfile::TempDir;
-use tokio::{sync::mpsc::UnboundedReceiver, time::timeout};
+use tokio::{
+    sync::mpsc::UnboundedReceiver,
+    time::{sleep, timeout},
+};
 
 use self::app::{
     Account, Activity, App, CountApplied, Counter, DELIVERED_INCREMENT, DEPOSITS, Deposit,
@@ -32,8 +37,11 @@ struct Release {
 }
 
 const B8B50E1: Release = Release { fixture: include_bytes!("b8b50e1.bin"), kept_states: &[] };
-const RELEASES: [Release; 2] =
-    [B8B50E1, Release { fixture: include_bytes!("9d77486b.bin"), kept_states: &[Seq(INCREMENTS)] }];
+const RELEASES: [Release; 3] = [
+    B8B50E1,
+    Release { fixture: include_bytes!("9d77486b.bin"), kept_states: &[Seq(INCREMENTS)] },
+    Release { fixture: include_bytes!("8e684baf.bin"), kept_states: &[Seq(INCREMENTS)] },
+];
 
 #[tokio::test]
 async fn released_standalone_directory_opens() {
@@ -182,6 +190,16 @@ fn assert_has_sealed_and_active_files(dir: &Path) {
         let found = files.iter().any(|file| file.extension().is_some_and(|it| it == extension));
         assert!(found, "no .{extension} file among {files:?}");
     }
+}
+
+/// Polls until a condition holds.
+async fn until(what: &str, holds: impl AsyncFn() -> bool) {
+    let poll = async {
+        while !holds().await {
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(TIMEOUT, poll).await.unwrap_or_else(|_| panic!("timed out waiting until {what}"));
 }
 
 /// Shuts down all nodes before their cluster members, so that a quorum lasts until the end.

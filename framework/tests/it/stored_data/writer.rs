@@ -1,4 +1,4 @@
-//! The generator of the fixture. See `README.md` in this directory.
+//! The generator of the fixtures. See `README.md` in this directory.
 
 use std::{fs, path::Path, time::Duration};
 
@@ -11,19 +11,33 @@ use super::{
         Account, App, Counter, DEPOSITS, Deposit, INCREMENTS, Increment, Mode, SEGMENT_BYTES,
         SHARDS, StartWork, TIMEOUT, request_id,
     },
-    archive, assert_has_sealed_and_active_files, member_dir, shut_down,
+    archive, assert_has_sealed_and_active_files, member_dir, pairs, shut_down, work,
 };
 
 #[tokio::test]
-#[ignore = "writes a new fixture to the file named by DURACTOR_FIXTURE"]
+#[ignore = "writes new fixtures to files whose paths begin with DURACTOR_FIXTURE"]
 async fn write_fixture() {
-    let Some(output) = std::env::var_os("DURACTOR_FIXTURE") else {
+    let Ok(prefix) = std::env::var("DURACTOR_FIXTURE") else {
         return eprintln!("DURACTOR_FIXTURE is not set; no fixture was written");
     };
+    let write_both = async |root: &Path| {
+        write_standalone(&root.join("standalone")).await;
+        write_cluster(root).await;
+    };
+    save(format!("{prefix}.bin"), write_both).await;
+    save(format!("{prefix}-work.bin"), work::write).await;
+    save(format!("{prefix}-mirror.bin"), pairs::write_mirror).await;
+    save(format!("{prefix}-witness.bin"), pairs::write_witness).await;
+}
+
+/// Writes a fixture, unless its file has contents already.
+async fn save(file: String, write: impl AsyncFnOnce(&Path)) {
+    if fs::metadata(&file).is_ok_and(|it| it.len() > 0) {
+        return;
+    }
     let root = tempfile::tempdir().unwrap();
-    timeout(TIMEOUT, write_standalone(&root.path().join("standalone"))).await.unwrap();
-    timeout(TIMEOUT, write_cluster(root.path())).await.unwrap();
-    fs::write(output, archive::pack(root.path())).unwrap();
+    timeout(2 * TIMEOUT, write(root.path())).await.unwrap();
+    fs::write(file, archive::pack(root.path())).unwrap();
 }
 
 async fn write_standalone(dir: &Path) {
