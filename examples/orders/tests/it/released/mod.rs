@@ -1,7 +1,9 @@
-//! Tests that the service opens what the release `9d77486b` stored, and gives the same answers.
+//! Tests that the service opens what the releases stored, and gives the same answers.
 //!
-//! `write.py` made the archive with the `orders` binary of that commit. Never regenerate it: add an
+//! `write.py` made each archive with the `orders` binary of its commit. Never regenerate one: add an
 //! archive for a later release.
+
+pub(crate) mod settings;
 
 use std::{collections::BTreeMap, fs, path::Path, process::Stdio};
 
@@ -17,10 +19,12 @@ use tokio::{
 
 use crate::servers::{PATIENCE, TOKEN, eventually, request};
 
-pub(crate) fn unpack() -> TempDir {
+pub(crate) const OF_9D77486B: &[u8] = include_bytes!("9d77486b.tar.gz");
+pub(crate) const OF_8E684BAF: &[u8] = include_bytes!("8e684baf.tar.gz");
+
+pub(crate) fn unpack(archive: &[u8]) -> TempDir {
     let root = tempfile::tempdir().unwrap();
-    let archive = GzDecoder::new(&include_bytes!("9d77486b.tar.gz")[..]);
-    tar::Archive::new(archive).unpack(root.path()).unwrap();
+    tar::Archive::new(GzDecoder::new(archive)).unpack(root.path()).unwrap();
     root
 }
 
@@ -51,17 +55,22 @@ pub(crate) async fn assert_same_answers(service: &str, file: &Path) {
     }
 }
 
-/// A standalone node in a process of its own.
-struct Standalone {
+/// A node in a process of its own.
+struct Running {
     process: Child,
     service: String,
     admin: String,
 }
 
-impl Standalone {
-    async fn start(root: &Path, data: &str, variables: &[(&str, &str)]) -> Self {
+impl Running {
+    async fn standalone(root: &Path, data: &str, variables: &[(&str, &str)]) -> Self {
+        Self::start(root, &["--data", data], variables).await
+    }
+
+    async fn start(root: &Path, arguments: &[&str], variables: &[(&str, &str)]) -> Self {
         let mut process = Command::new(env!("CARGO_BIN_EXE_orders"))
-            .args(["serve", "--listen=127.0.0.1:0", "--admin=127.0.0.1:0", "--data", data])
+            .args(["serve", "--listen=127.0.0.1:0", "--admin=127.0.0.1:0"])
+            .args(arguments)
             .envs([("DURACTOR_ADMIN_TOKEN", TOKEN), ("RUST_LOG", "warn")])
             .envs(variables.iter().copied())
             .current_dir(root)
@@ -79,11 +88,16 @@ impl Standalone {
         }
     }
 
-    /// Compares the answers, and checks that no file was replaced because it was unreadable.
-    async fn assert_matches(mut self, answers: &Path) {
-        assert_same_answers(&self.service, answers).await;
+    /// Kills the node, and returns its log.
+    async fn kill(mut self) -> String {
         self.process.start_kill().unwrap();
-        let log = String::from_utf8(self.process.wait_with_output().await.unwrap().stderr).unwrap();
+        String::from_utf8(self.process.wait_with_output().await.unwrap().stderr).unwrap()
+    }
+
+    /// Compares the answers, and checks that no file was replaced because it was unreadable.
+    async fn assert_matches(self, answers: &Path) {
+        assert_same_answers(&self.service, answers).await;
+        let log = self.kill().await;
         assert!(!log.contains("duractor_sinks") && !log.contains("duractor_snapshot"), "{log}");
     }
 }
@@ -93,27 +107,49 @@ const KEY: (&str, &str) = ("DURACTOR_ENCRYPTION_KEY_FILE", "key");
 /// Each directory has sealed files, segments, a snapshot store and a read model.
 #[tokio::test]
 async fn data_directories_open() {
-    let root = unpack();
+    let root = unpack(OF_9D77486B);
     for (name, variables) in [("plain", &[][..]), ("compressed", &[]), ("encrypted", &[KEY])] {
-        let node = Standalone::start(root.path(), name, variables).await;
+        let node = Running::standalone(root.path(), name, variables).await;
         node.assert_matches(&root.path().join(format!("{name}.json"))).await;
     }
 }
 
 #[tokio::test]
 async fn encrypted_backup_restores() {
-    let root = unpack();
+    let root = unpack(OF_9D77486B);
     let url = format!("file://{}/backup", root.path().display());
     let restore = ("DURACTOR_BACKUP_RESTORE_IF_EMPTY", "true");
     let variables = [KEY, ("DURACTOR_BACKUP_URL", &url), restore];
-    let node = Standalone::start(root.path(), "restored", &variables).await;
+    let node = Running::standalone(root.path(), "restored", &variables).await;
     node.assert_matches(&root.path().join("encrypted.json")).await;
 }
 
 #[tokio::test]
+async fn tiered_log_opens() {
+    let root = unpack(OF_8E684BAF);
+    let url = format!("file://{}/tier", root.path().display());
+    let node =
+        Running::standalone(root.path(), "tiered", &[KEY, ("DURACTOR_TIER_URL", &url)]).await;
+    node.assert_matches(&root.path().join("tiered.json")).await;
+}
+
+/// The first of the three locations has data, which must then be computed from the parity.
+#[tokio::test]
+async fn redundant_backup_restores_without_one_location() {
+    let root = unpack(OF_8E684BAF);
+    fs::remove_dir_all(root.path().join("backup-1")).unwrap();
+    let place = |n| format!("file://{}/backup-{n}", root.path().display());
+    let url = format!("{},parity=1", [1, 2, 3].map(place).join(","));
+    let restore = ("DURACTOR_BACKUP_RESTORE_IF_EMPTY", "true");
+    let variables = [KEY, ("DURACTOR_BACKUP_URL", &url), restore];
+    let node = Running::standalone(root.path(), "restored", &variables).await;
+    node.assert_matches(&root.path().join("tiered.json")).await;
+}
+
+#[tokio::test]
 async fn export_imports() {
-    let root = unpack();
-    let node = Standalone::start(root.path(), "imported", &[]).await;
+    let root = unpack(OF_9D77486B);
+    let node = Running::standalone(root.path(), "imported", &[]).await;
     let import = Request::post(format!("{}/api/v1/import", node.admin))
         .header("authorization", format!("Bearer {TOKEN}"))
         .body(fs::read(root.path().join("export.jsonl")).unwrap().into())

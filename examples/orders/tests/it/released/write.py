@@ -1,7 +1,11 @@
 #!/usr/bin/env python3
-"""Usage: write.py ORDERS_BINARY POSTGRES_URL ARCHIVE.tar.gz
+"""Usage: write.py ORDERS_BINARY POSTGRES_URL ARCHIVE.tar.gz PART...
 
 Records what a release of `orders` stores. The database must be empty, and `pg_dump` on PATH.
+Each part is a function below. These were written with the binary of their commit:
+
+    9d77486b.tar.gz  directories postgres
+    8e684baf.tar.gz  tiered_with_redundant_backup postgres_version_3
 """
 
 import contextlib
@@ -38,6 +42,13 @@ def serve(binary: Path, settings: dict[str, str], *arguments: str):
             node.terminate()
 
 
+def encrypted() -> dict[str, str]:
+    """Returns the setting of the archive's encryption key, and creates that if it is missing."""
+    if not Path("key").exists():
+        Path("key").write_text(os.urandom(32).hex())
+    return {"ENCRYPTION_KEY_FILE": "key"}
+
+
 def fill(service: str, name: str) -> None:
     """Writes orders, a finished saga and a snapshot, and saves the node's answers."""
     line = {"sku": "tea", "quantity": 1, "unit_cents": 500}
@@ -58,34 +69,58 @@ def fill(service: str, name: str) -> None:
     Path(f"{name}.json").write_text(json.dumps(answers))
 
 
-def main(binary: Path, database: str, archive: Path) -> None:
+def directories(binary: Path, _: str) -> None:
     with serve(binary, SMALL_LOG, "--data=plain") as (service, admin):
         fill(service, "plain")
         Path("export.jsonl").write_bytes(send(f"{admin}/api/v1/export"))
     with serve(binary, {**SMALL_LOG, "LOG_COMPRESSION": "lz4"}, "--data=compressed") as (service, _):
         fill(service, "compressed")
-    Path("key").write_text(os.urandom(32).hex())
-    backed_up = {"ENCRYPTION_KEY_FILE": "key", "BACKUP_URL": Path("backup").absolute().as_uri()}
+    backed_up = encrypted() | {"BACKUP_URL": Path("backup").absolute().as_uri()}
     with serve(binary, SMALL_LOG | backed_up, "--data=encrypted") as (service, _):
         fill(service, "encrypted")
+
+
+def tiered_with_redundant_backup(binary: Path, _: str) -> None:
+    places = [Path(name).absolute() for name in ["tier", "backup-1", "backup-2", "backup-3"]]
+    for place in places:
+        place.mkdir()
+    tier, *backups = [place.as_uri() for place in places]
+    settings = {"TIER_URL": tier, "TIER_AFTER_MS": "1", "BACKUP_URL": ",".join([*backups, "parity=1"])}
+    with serve(binary, SMALL_LOG | encrypted() | settings, "--data=tiered") as (service, _):
+        fill(service, "tiered")
+        while not any(Path("tier").glob("*/files/*/*")):
+            time.sleep(1)
+        time.sleep(5)
+
+
+def postgres(binary: Path, database: str, is_version_3: bool = False) -> None:
     with tempfile.TemporaryDirectory() as node:
         subprocess.run([binary, "certs", f"--dir={node}", "--nodes=1"], check=True)
         settings = {"JOURNAL_URL": database, "CLUSTER_SHARDS": "6"}
+        settings |= encrypted() if is_version_3 else {}
         arguments = [f"--config={node}/node1.toml", "--bootstrap", f"--postgres={database}"]
-        with serve(binary, settings, *arguments) as (service, _):
+        with serve(binary, settings, *arguments) as (service, admin):
             fill(service, "postgres")
+            for shard in range(6 if is_version_3 else 0):
+                send(f"{admin}/api/v1/cluster/shards/{shard}/split", {"reason": "a fixture"})
     dump = ["pg_dump", "--inserts", "--no-owner", "--no-privileges", database]
     lines = subprocess.check_output(dump, text=True).splitlines(keepends=True)
     # Lines that start with a backslash are commands for psql.
     Path("postgres.sql").write_text("".join(it for it in lines if not it.startswith("\\")))
-    with tarfile.open(archive, "w:gz") as tar:
-        tar.add(".")
+
+
+def postgres_version_3(binary: Path, database: str) -> None:
+    """Writes an encrypted database, and splits each of its shards."""
+    postgres(binary, database, is_version_3=True)
 
 
 if __name__ == "__main__":
-    if len(sys.argv) != 4:
+    if len(sys.argv) < 5:
         sys.exit(__doc__)
-    arguments = Path(sys.argv[1]).resolve(), sys.argv[2], Path(sys.argv[3]).resolve()
+    binary, database, archive = Path(sys.argv[1]).resolve(), sys.argv[2], Path(sys.argv[3]).resolve()
     with tempfile.TemporaryDirectory() as root:
         os.chdir(root)
-        main(*arguments)
+        for part in sys.argv[4:]:
+            globals()[part](binary, database)
+        with tarfile.open(archive, "w:gz") as tar:
+            tar.add(".")

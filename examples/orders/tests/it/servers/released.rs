@@ -1,22 +1,39 @@
-//! The database that the release `9d77486b` wrote.
+//! The databases that the releases wrote, and their documented settings for a database.
 
 use super::{Cluster, postgres_server::PostgresServer};
-use crate::released::{assert_same_answers, unpack};
+use crate::released::{
+    OF_8E684BAF, OF_9D77486B, assert_same_answers, settings::Documented, unpack,
+};
 
+/// The later database has version 3 of the schema: it is encrypted, and its shards were split.
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn journal_and_reporting_table_open() {
-    let root = unpack();
-    let database = PostgresServer::start().await;
-    let client = database.client().await;
-    let dump = std::fs::read_to_string(root.path().join("postgres.sql")).unwrap();
-    client.batch_execute(&dump).await.unwrap();
+    for (archive, is_encrypted) in [(OF_9D77486B, false), (OF_8E684BAF, true)] {
+        let root = unpack(archive);
+        let database = PostgresServer::start().await;
+        let client = database.client().await;
+        let dump = std::fs::read_to_string(root.path().join("postgres.sql")).unwrap();
+        client.batch_execute(&dump).await.unwrap();
 
-    let url = database.url();
-    let variables = [("DURACTOR_JOURNAL_URL", url.as_str())];
-    let cluster = Cluster::start_with(1, &variables, &["--postgres", &url]).await;
-    let service = format!("http://{}", cluster.service[0]);
-    assert_same_answers(&service, &root.path().join("postgres.json")).await;
-    let rows = client.query("SELECT FROM reporting.orders", &[]).await.unwrap();
-    assert_eq!(rows.len(), 4);
+        let (url, key) = (database.url(), root.path().join("key"));
+        let mut variables = vec![("DURACTOR_JOURNAL_URL", url.as_str())];
+        if is_encrypted {
+            variables.push(("DURACTOR_ENCRYPTION_KEY_FILE", key.to_str().unwrap()));
+        }
+        let cluster = Cluster::start_with(1, &variables, &["--postgres", &url]).await;
+        let service = format!("http://{}", cluster.service[0]);
+        assert_same_answers(&service, &root.path().join("postgres.json")).await;
+        let rows = client.query("SELECT FROM reporting.orders", &[]).await.unwrap();
+        assert_eq!(rows.len(), 4);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
+async fn documented_settings_start_on_an_empty_database() {
+    for settings in Documented::all().filter(Documented::needs_database) {
+        let database = PostgresServer::start().await;
+        settings.start(&database.url()).await;
+    }
 }
