@@ -260,8 +260,9 @@ def documented_root_items(crate: Crate) -> int:
     return sum(item["visibility"] == "public" and hidden not in item["attrs"] for item in items)
 
 
-def check(metadata: Json, update: bool) -> list[str]:
-    """Returns the broken and the unlisted facts. With `update`, lists the latter instead."""
+def check(metadata: Json, update: bool, quick: bool) -> list[str]:
+    """Returns the broken and the unlisted facts. With `update`, lists the latter instead. With
+    `quick`, documents each crate only once, with all of its features."""
     found = {library.name: library for library in libraries(metadata)}
     released = {name: listing.read(name) for name in found}
     problems = [
@@ -271,7 +272,7 @@ def check(metadata: Json, update: bool) -> list[str]:
     ]
 
     required = {
-        (name, fact): required_features(library, gate)
+        (name, fact): frozenset(library.features) if quick else required_features(library, gate)
         for name, library in found.items()
         for fact, gate in released[name].items()
     }

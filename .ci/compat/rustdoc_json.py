@@ -70,8 +70,8 @@ def libraries(metadata: Json) -> list[Library]:
             "CARGO_TARGET_DIR": f"{scratch}/target",
         }
         command = ["cargo", "doc", "--quiet", "--workspace", "--lib", "--no-deps", "--all-features"]
-        # With these options, CI has already checked the dependencies.
-        command += ["--profile=test", "--examples"]
+        # With this option, CI has already checked the dependencies.
+        command += ["--examples"]
         subprocess.run(command, env=environment, check=True)
         found = []
         for package in metadata["packages"]:

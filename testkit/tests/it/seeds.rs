@@ -1,6 +1,7 @@
-//! Runs every scenario for a few seeds without a bug, and checks that it finds its planted bugs.
+//! Runs every scenario for a few seeds without a bug. The slow tests run more seeds, and check that
+//! each scenario finds its planted bugs.
 //!
-//! `SIM_SEED_OFFSET` sets the first seed without a bug. `SIM_WRITE_SEEDS=1` replaces the
+//! `SIM_SEED_OFFSET` sets the first seed of the longer runs. `SIM_WRITE_SEEDS=1` replaces the
 //! seeds in `planted-bug-medians.txt` that no longer find their bug. The `sim` binary runs any
 //! number of seeds.
 
@@ -10,25 +11,32 @@ use duractor_testkit::consistency::{Report, Scenario};
 
 use crate::what::{Bug, What};
 
-/// Declares the tests of each scenario, with the number of seeds that it runs without a bug.
+/// Declares the tests of each scenario, with the numbers of seeds in its short and longer runs.
 macro_rules! scenarios {
-    ($($name:ident: $what:expr, $seeds:literal;)*) => {
+    ($($name:ident: $what:expr, $few:literal, $more:literal;)*) => {
         $(mod $name {
             use super::*;
 
             #[test]
             fn invariants_hold() {
-                let first = env::var("SIM_SEED_OFFSET").map_or(0, |it| it.parse().unwrap());
-                run_clean($what, first..first + $seeds);
-            }
-
-            #[test]
-            fn stored_seeds_find_the_planted_bugs() {
-                find_all($what, replay_or_search);
+                run_clean($what, 0..$few);
             }
 
             mod slow {
                 use super::*;
+
+                #[test]
+                #[ignore = "slow; .ci/full runs it"]
+                fn invariants_hold_from_the_offset() {
+                    let first = env::var("SIM_SEED_OFFSET").map_or(0, |it| it.parse().unwrap());
+                    run_clean($what, first..first + $more);
+                }
+
+                #[test]
+                #[ignore = "slow; .ci/full runs it"]
+                fn stored_seeds_find_the_planted_bugs() {
+                    find_all($what, replay_or_search);
+                }
 
                 #[test]
                 #[ignore = "slow; .ci/full runs it"]
@@ -46,17 +54,17 @@ macro_rules! scenarios {
 }
 
 scenarios! {
-    log: What::Store(Scenario::Log), 20;
-    snapshot: What::Store(Scenario::Snapshot), 20;
-    flips: What::Store(Scenario::Flips), 20;
-    journal: What::Journal, 20;
-    cluster: What::Cluster, 8;
-    app: What::App, 8;
-    bootstrap: What::Bootstrap, 16;
-    backup: What::Backup, 2;
-    projections: What::Projections, 4;
-    sites: What::Sites, 1;
-    everything: What::Everything, 4;
+    log: What::Store(Scenario::Log), 3, 20;
+    snapshot: What::Store(Scenario::Snapshot), 3, 20;
+    flips: What::Store(Scenario::Flips), 3, 20;
+    journal: What::Journal, 2, 20;
+    cluster: What::Cluster, 1, 8;
+    app: What::App, 1, 8;
+    bootstrap: What::Bootstrap, 2, 16;
+    backup: What::Backup, 1, 2;
+    projections: What::Projections, 1, 4;
+    sites: What::Sites, 1, 1;
+    everything: What::Everything, 2, 4;
 }
 
 /// Runs seeds without a bug, asserts that none has a violation, and returns their sum.
