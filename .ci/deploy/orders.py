@@ -9,7 +9,7 @@ from hosts import new_directory, request, run, until
 
 ROOT = Path(__file__).resolve().parents[2]
 DEPLOY = ROOT / "examples/deploy"
-BINARIES = (ROOT / os.environ.get("CARGO_TARGET_DIR", "target")).resolve() / "debug"
+BINARIES = (ROOT / os.environ.get("CARGO_TARGET_DIR", "target")).resolve() / "sim"
 ENTRYPOINT = json.loads(re.search(r"^ENTRYPOINT (.*)", (DEPLOY / "Dockerfile").read_text(), re.M)[1])
 NAMES = ["orders-0", "orders-1", "orders-2"]
 
