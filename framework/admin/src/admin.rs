@@ -154,7 +154,7 @@ impl Admin {
         let dropped = dropped.shared();
         let inner =
             Arc::new(Inner { context, router, queries, tls, backups, link, dropped, _alive });
-        tokio::spawn(keep_reloading(Arc::downgrade(&inner), watcher));
+        crate::spawn(keep_reloading(Arc::downgrade(&inner), watcher));
         Ok(Self(inner))
     }
 
@@ -204,7 +204,7 @@ impl Admin {
             routes.fallback(reject(ErrorCode::NotFound, "no such route; see /openapi.json"));
         let stop = dropped.clone().map(drop).boxed();
         let strangers = Some(Strangers::new(BOUNDS.count));
-        tokio::spawn(serve_with(listener, tls.clone(), strangers, routes, BOUNDS, stop));
+        crate::spawn(serve_with(listener, tls.clone(), strangers, routes, BOUNDS, stop));
         tracing::info!(address = %bound, tls = tls.is_some(), "the admin API is listening");
         Ok(Some(bound))
     }
@@ -265,7 +265,7 @@ impl Admin {
         if let Some(keyring) = node.keyring() {
             let node = node.clone();
             let follow = context.audit.follow(keyring);
-            tokio::spawn(async move {
+            crate::spawn(async move {
                 tokio::select! {
                     biased;
                     () = node.stopping() => {}
@@ -279,9 +279,9 @@ impl Admin {
             );
         }
         webhook::start(context.clone(), node.clone());
-        tokio::spawn(sample_machine(context.clone(), node.clone()));
+        crate::spawn(sample_machine(context.clone(), node.clone()));
         let (admin, node) = (self.clone(), node.clone());
-        tokio::spawn(async move {
+        crate::spawn(async move {
             tokio::select! {
                 biased;
                 () = node.stopping() => {}

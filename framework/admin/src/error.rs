@@ -3,7 +3,6 @@
 use std::{fmt, io, path::PathBuf};
 
 use axum::{
-    Json,
     http::{HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
@@ -13,6 +12,7 @@ use duractor::{
     config::ConfigError,
 };
 use duractor_backup::site::SiteError;
+use serde::Serialize;
 
 use crate::api::{ErrorBody, ErrorCode};
 
@@ -73,6 +73,23 @@ pub(crate) type ApiError = ErrorBody;
 
 /// The result of a handler that responds with JSON.
 pub(crate) type ApiResult<T> = Result<Json<T>, ApiError>;
+
+/// Like [`axum::Json`], but writes to a `Vec`. Queries between nodes do too, so each type's
+/// serializer is compiled only once.
+pub(crate) struct Json<T>(pub(crate) T);
+
+impl<T: Serialize> IntoResponse for Json<T> {
+    fn into_response(self) -> Response {
+        json_response(serde_json::to_vec(&self.0))
+    }
+}
+
+fn json_response(json: serde_json::Result<Vec<u8>>) -> Response {
+    match json {
+        Ok(json) => ([(header::CONTENT_TYPE, "application/json")], json).into_response(),
+        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
+    }
+}
 
 impl ErrorCode {
     /// Returns an error of this kind.

@@ -118,7 +118,7 @@ pub(crate) fn start(context: Shared, node: Node) {
             events = subscribe();
         }
     };
-    tokio::spawn(async move {
+    crate::spawn(async move {
         tokio::select! {
             biased;
             () = node.stopped() => {}

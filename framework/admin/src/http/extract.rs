@@ -32,15 +32,19 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Query<T> {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
-        let mut uri = parts.uri.clone();
-        if let (Some(Consumed(name)), Some(query)) = (parts.extensions.get(), parts.uri.query()) {
-            let rest = query.split('&').filter(|pair| pair.split('=').next() != Some(*name));
-            let rest = format!("/?{}", rest.collect::<Vec<_>>().join("&"));
-            uri = rest.parse::<Uri>().map_err(|error| InvalidRequest.because(error))?;
-        }
-        let found = extract::Query::try_from_uri(&uri);
+        let found = extract::Query::try_from_uri(&unconsumed(parts)?);
         found.map(|query| Self(query.0)).map_err(|error| InvalidRequest.because(error.body_text()))
     }
+}
+
+/// Returns a URI that has the request's query, without the [`Consumed`] parameter.
+fn unconsumed(parts: &Parts) -> Result<Uri, ApiError> {
+    let (Some(Consumed(name)), Some(query)) = (parts.extensions.get(), parts.uri.query()) else {
+        return Ok(parts.uri.clone());
+    };
+    let rest = query.split('&').filter(|pair| pair.split('=').next() != Some(*name));
+    let rest = format!("/?{}", rest.collect::<Vec<_>>().join("&"));
+    rest.parse().map_err(|error| InvalidRequest.because(error))
 }
 
 /// A JSON body, whatever its content type. An empty body counts as `{}`.
@@ -49,11 +53,14 @@ pub(crate) struct JsonBody<T>(pub(crate) T);
 impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for JsonBody<T> {
     type Rejection = ApiError;
 
-    async fn from_request(request: Request, state: &S) -> Result<Self, ApiError> {
-        let bytes = Bytes::from_request(request, state).await;
-        let bytes = bytes.map_err(|error| InvalidRequest.because(error.body_text()))?;
-        parse(&bytes).map(Self)
+    async fn from_request(request: Request, _: &S) -> Result<Self, ApiError> {
+        parse(&read(request).await?).map(Self)
     }
+}
+
+async fn read(request: Request) -> Result<Bytes, ApiError> {
+    let bytes = Bytes::from_request(request, &()).await;
+    bytes.map_err(|error| InvalidRequest.because(error.body_text()))
 }
 
 /// Parses a request body.

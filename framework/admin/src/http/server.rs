@@ -85,7 +85,7 @@ pub(crate) async fn serve_with(
         let slot = strangers.as_ref().map(|strangers| strangers.add(address.ip()));
         let routes = slot.iter().fold(routes.clone(), |it, slot| it.layer(Extension(slot.clone())));
         let served = serve_stream(stream, tls.clone(), routes, head, stop.clone());
-        tokio::spawn(async move {
+        crate::spawn(async move {
             match slot {
                 None => served.await,
                 Some(slot) => tokio::select! {

@@ -12,6 +12,7 @@ use axum::{
     extract::{Request, State},
     middleware::from_fn_with_state,
     response::Response,
+    routing::MethodRouter,
 };
 use duractor::Node;
 use futures_util::future::BoxFuture;
@@ -19,13 +20,13 @@ use utoipa::{
     PartialSchema, ToSchema,
     openapi::{
         ContentBuilder, InfoBuilder, OpenApi, OpenApiBuilder, Ref, RefOr, Required,
-        ResponseBuilder,
+        ResponseBuilder, Schema,
         extensions::ExtensionsBuilder,
-        path::{Operation, ParameterBuilder, ParameterIn},
+        path::{HttpMethod, Operation, ParameterBuilder, ParameterIn, Paths},
         security::{Http, HttpAuthScheme, SecurityRequirement, SecurityScheme},
     },
 };
-use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter};
+use utoipa_axum::{PathItemExt, router::OpenApiRouter};
 
 use self::guard::Reach;
 pub(crate) use self::guard::{admit, observed};
@@ -38,17 +39,30 @@ use crate::{
 /// A function that makes a node answer one type of query.
 pub(crate) type Install = fn(&Shared, &Node);
 
-/// A handler whose extractors and response type are hidden.
-pub(crate) type ErasedHandler = fn(State<Shared>, Request) -> BoxFuture<'static, Response>;
+/// A handler and its OpenAPI description, without their types. Axum's services and the code that
+/// registers a route are therefore compiled once instead of once per route.
+pub(crate) struct Route {
+    pub(crate) handler: fn(State<Shared>, Request) -> BoxFuture<'static, Response>,
+    pub(crate) path: fn() -> String,
+    pub(crate) methods: fn() -> Vec<HttpMethod>,
+    pub(crate) operation: fn() -> Operation,
+    pub(crate) tags: fn() -> Vec<&'static str>,
+    pub(crate) schemas: fn(&mut Vec<(String, RefOr<Schema>)>),
+}
 
-/// Like [`utoipa_axum::routes`], for one handler. All routes get the same handler type, so that
-/// axum's services are compiled once instead of once per route.
+/// Like [`utoipa_axum::routes`], but returns the [`Route`] of one handler.
 macro_rules! routes {
     ($handler:ident) => {{
-        // The variable shadows the function, because the name also selects the OpenAPI operation.
-        let $handler: $crate::registry::ErasedHandler =
-            |context, request| axum::handler::Handler::call($handler, request, context.0);
-        utoipa_axum::routes!($handler)
+        // `#[utoipa::path]` generates this type.
+    type Described = utoipa_axum::paste!([<__path_ $handler>]);
+        $crate::registry::Route {
+            handler: |context, request| axum::handler::Handler::call($handler, request, context.0),
+            path: <Described as utoipa::Path>::path,
+            methods: <Described as utoipa::Path>::methods,
+            operation: <Described as utoipa::Path>::operation,
+            tags: <Described as utoipa::__dev::Tags>::tags,
+            schemas: <Described as utoipa::__dev::SchemaReferences>::schemas,
+        }
     }};
 }
 pub(crate) use routes;
@@ -56,7 +70,7 @@ pub(crate) use routes;
 /// The routes and queries of the admin API.
 pub(crate) struct Registry {
     context: Shared,
-    router: OpenApiRouter<Shared>,
+    router: OpenApiRouter,
     queries: Vec<Install>,
 }
 
@@ -75,27 +89,34 @@ impl Registry {
 
     /// Adds a route. Every request other than `GET` and `HEAD` is a change, and is audited. Users who
     /// are limited to a tenant are denied.
-    pub(crate) fn add(&mut self, access: Access, route: UtoipaMethodRouter<Shared>) {
+    pub(crate) fn add(&mut self, access: Access, route: Route) {
         self.insert((access, Reach::Cluster), route);
     }
 
     /// Adds a route that takes the parameter `tenant`, and that users who are limited to a tenant may
     /// call. Its handler must stay within the [`Scope`](crate::access::Scope).
-    pub(crate) fn add_for_tenants(&mut self, access: Access, route: UtoipaMethodRouter<Shared>) {
+    pub(crate) fn add_for_tenants(&mut self, access: Access, route: Route) {
         self.insert((access, Reach::Tenant), route);
     }
 
-    fn insert(&mut self, (access, reach): (Access, Reach), route: UtoipaMethodRouter<Shared>) {
-        let (schemas, mut paths, handler) = route;
-        for item in paths.paths.values_mut() {
-            let operations = [&mut item.get, &mut item.post, &mut item.put, &mut item.delete];
-            operations.into_iter().flatten().for_each(|it| describe(it, access, reach));
+    fn insert(&mut self, (access, reach): (Access, Reach), route: Route) {
+        let (path, methods, mut operation) =
+            ((route.path)(), (route.methods)(), (route.operation)());
+        for tag in (route.tags)() {
+            operation.tags.get_or_insert_default().push(tag.to_owned());
         }
-        let pattern: Arc<str> = paths.paths.keys().next().map_or("", String::as_str).into();
-        let guard =
-            from_fn_with_state((self.context.clone(), access, reach, pattern), guard::guard);
-        let route = (schemas, paths, handler.route_layer(guard));
-        self.router = std::mem::take(&mut self.router).routes(route);
+        describe(&mut operation, access, reach);
+        let mut router = MethodRouter::new();
+        for method in &methods {
+            router = router.on(method.to_method_filter(), route.handler);
+        }
+        let (mut schemas, mut paths) = (Vec::new(), Paths::new());
+        (route.schemas)(&mut schemas);
+        paths.add_path_operation(&path, methods, operation);
+        let state = (self.context.clone(), access, reach, Arc::<str>::from(path));
+        let router = router.with_state(self.context.clone());
+        let router = router.route_layer(from_fn_with_state(state, guard::guard));
+        self.router = std::mem::take(&mut self.router).routes((schemas, paths, router));
     }
 
     /// Makes the node answer a query from other nodes.
@@ -115,7 +136,7 @@ impl Registry {
         components.schemas.insert(ErrorCode::name().into(), ErrorCode::schema());
         let bearer = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
         components.add_security_scheme("token", bearer);
-        (router.with_state(self.context), document, self.queries)
+        (router, document, self.queries)
     }
 }
 

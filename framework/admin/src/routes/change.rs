@@ -1,10 +1,8 @@
 //! What the routes that make a change share: its recorded reason, and its response.
 
-use axum::Json;
-
 use crate::{
     api::{Done, User},
-    error::ApiResult,
+    error::{ApiResult, Json},
 };
 
 /// Returns the reason that the cluster's history records.

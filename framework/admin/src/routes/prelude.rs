@@ -1,6 +1,6 @@
 //! The items that most modules of routes need.
 
-pub(super) use axum::{Extension, Json, extract::State};
+pub(super) use axum::{Extension, extract::State};
 pub(super) use duractor::Node;
 pub(super) use serde::{Deserialize, Serialize};
 pub(super) use utoipa::IntoParams;
@@ -10,7 +10,7 @@ pub(super) use crate::{
     access::{Access, Scope},
     api::{Done, ErrorCode, PerNode, Problem, Reason, User},
     context::{Answer, Shared},
-    error::{ApiError, ApiResult},
+    error::{ApiError, ApiResult, Json},
     http::extract::{JsonBody, Path, Query},
     registry::{Registry, routes},
 };

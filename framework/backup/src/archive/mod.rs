@@ -74,7 +74,7 @@ impl Backup {
         let backup = Self(context);
         let hooks = Arc::new(backup.clone());
         node.attach_backup(Arc::<Self>::downgrade(&hooks));
-        tokio::spawn(async move {
+        crate::spawn(async move {
             tokio::select! {
                 biased;
                 () = hooks.0.node.stopped() => {}

@@ -105,7 +105,7 @@ impl Call<()> for HoldWrites {
         let journal = context.node.journal();
         let holds = self.shards.iter().map(|shard| journal.hold(*shard).map(|it| (*shard, it)));
         context.holds().insert(self.cut, holds.collect::<Result<_, _>>()?);
-        tokio::spawn(async move {
+        crate::spawn(async move {
             sleep(Duration::from_millis(self.limit_ms).min(MAX_HOLD)).await;
             context.holds().remove(&self.cut);
         });

@@ -149,7 +149,7 @@ impl History {
             // This may wait for other nodes, and the next summary makes up for a failure.
             let runtime = node.site_runtime();
             let to = Seq(seq.0 - KEPT_RECORDS);
-            tokio::spawn(async move { drop(runtime.trim_entity(entity, to).await) });
+            crate::spawn(async move { drop(runtime.trim_entity(entity, to).await) });
         }
         Ok((writer, seq))
     }

@@ -62,7 +62,7 @@ impl SiteHooks for Context {
 type Reply<'a> = BoxFuture<'a, Result<Bytes>>;
 
 fn reply<'a, T: Serialize>(work: impl Future<Output = Result<T>> + Send + 'a) -> Reply<'a> {
-    work.map(|done| encode(&done?)).boxed()
+    Box::pin(async { encode(&work.await?) })
 }
 
 fn owner(cx: &Context, shard: ShardId, request: OwnerRequest) -> Reply<'_> {

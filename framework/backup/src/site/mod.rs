@@ -85,7 +85,7 @@ impl Site {
         let context = Arc::new(Context::new(node, link, backups));
         context.runtime.attach(Arc::<Context>::downgrade(&context));
         let site = Self(context.clone());
-        tokio::spawn(async move {
+        crate::spawn(async move {
             tokio::select! {
                 biased;
                 () = context.node.stopped() => {}

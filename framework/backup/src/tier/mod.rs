@@ -104,7 +104,7 @@ impl TierLocation {
         let repairs = self.start_repairs(log.clone());
         tier.attach(Arc::new(self));
         let node = node.clone();
-        tokio::spawn(async move {
+        crate::spawn(async move {
             let members = async {
                 match node.cluster() {
                     Some(cluster) => members::run(&node, cluster, &*store, &log).await,
@@ -125,7 +125,7 @@ impl TierLocation {
         let store = self.location.redundant.clone()?;
         let problem = self.problem.clone();
         let bytes_per_s = self.repair_bytes_per_s;
-        Some(self.runtime.as_ref()?.spawn(async move {
+        let repairs = async move {
             let mut is_surveyed = false;
             loop {
                 let repaired = repair(&store, &prefix, &mut is_surveyed, bytes_per_s).await;
@@ -133,7 +133,8 @@ impl TierLocation {
                     repaired.err().map(|it| it.0);
                 sleep(REPAIR_INTERVAL).await;
             }
-        }))
+        };
+        Some(self.runtime.as_ref()?.spawn(repairs.boxed()))
     }
 
     fn start<T: Send + 'static, F>(&self, request: impl FnOnce(Location) -> F) -> Pending<T>
@@ -142,9 +143,10 @@ impl TierLocation {
     {
         let request = request(self.location.clone());
         let (sender, result) = mpsc::channel();
+        let request = async move { drop(sender.send(request.await)) }.boxed();
         match &self.runtime {
-            Some(runtime) => drop(runtime.spawn(request.map(move |it| sender.send(it).is_ok()))),
-            None => drop(request.now_or_never().map(move |it| sender.send(it))),
+            Some(runtime) => drop(runtime.spawn(request)),
+            None => request.now_or_never().unwrap_or_default(),
         }
         // The mutex only makes the receiver `Sync`.
         let result = Mutex::new(result);

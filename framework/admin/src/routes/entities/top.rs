@@ -41,7 +41,7 @@ async fn top(
     }
     let PerNode { nodes, unreachable } = context.ask(None, Rank {}).await?;
     let commands_per_s = nodes.iter().map(|it| it.commands_per_s).sum();
-    let rows = rank(nodes.into_iter().flat_map(|it| it.rows), limit);
+    let rows = rank(nodes.into_iter().flat_map(|it| it.rows).collect(), limit);
     Ok(Json(Top { commands_per_s, rows, unreachable }))
 }
 
@@ -76,13 +76,13 @@ impl Answer for Rank {
             }));
         }
         let commands_per_s = rate(commands.iter().map(|it| it.weight).sum());
-        Top { commands_per_s, rows: rank(rows.into_iter(), MAX_LIMIT), unreachable: Vec::new() }
+        Top { commands_per_s, rows: rank(rows, MAX_LIMIT), unreachable: Vec::new() }
     }
 }
 
 /// Adds up the rows of each subject, and keeps those that are among the first `limit` of their type
 /// by rate, latency or failures.
-fn rank(rows: impl Iterator<Item = TopRow>, limit: usize) -> Vec<TopRow> {
+fn rank(rows: Vec<TopRow>, limit: usize) -> Vec<TopRow> {
     // Each sum comes with its rate times its mean latency.
     let mut sums = Vec::<(TopRow, f64)>::new();
     let mut places = HashMap::new();
@@ -137,6 +137,6 @@ mod tests {
             row("busy", 10.0, 0.0, 50),
         ];
         let busy = TopRow { max_us: 50, ..row("busy", 40.0, 0.0, 20) };
-        assert_eq!(rank(rows.clone().into_iter(), 1), [busy, rows[3].clone(), rows[1].clone()]);
+        assert_eq!(rank(rows.to_vec(), 1), [busy, rows[3].clone(), rows[1].clone()]);
     }
 }
