@@ -12,6 +12,7 @@ use duractor::{
     testing::{is_active, register_shared},
 };
 use duractor_journal::EventRecord;
+use futures_util::FutureExt;
 use tokio::{sync::oneshot, task::JoinHandle, time::sleep};
 
 use super::{
@@ -118,7 +119,13 @@ impl<E: EventSourced> Harness<E> {
         let command = if on(Check::Commands) { checks::command(&command)? } else { command };
         let key = key.unwrap_or(self.observer.id.key());
         let entity = self.node.entity::<F>(key).map_err(|error| error.to_string())?;
-        let (mut task, coming) = self.send(adjust(entity.ask(command)));
+        let (task, coming) = self.send(adjust(entity.ask(command)));
+        let happened = self.finish(task).await?;
+        Ok(CommandResult { happened, reply_rx: RefCell::new(coming), reply: OnceCell::new() })
+    }
+
+    /// Waits until the command that `task` has sent is answered or stashed, and finishes the step.
+    async fn finish(&mut self, mut task: JoinHandle<()>) -> Result<StepResult<E>, String> {
         // Most commands complete before the clock advances. Any other command is waiting for a
         // restart or is stashed. Inspecting the state waits for the former and overtakes the
         // latter.
@@ -131,8 +138,7 @@ impl<E: EventSourced> Harness<E> {
                 _ = self.observer.observe(&self.entity) => {}
             }
         }
-        let happened = self.step().await?;
-        Ok(CommandResult { happened, reply_rx: RefCell::new(coming), reply: OnceCell::new() })
+        self.step().await
     }
 
     fn send<F, C>(
@@ -146,7 +152,7 @@ impl<E: EventSourced> Harness<E> {
         let (reply_tx, coming) = oneshot::channel();
         let (check, failures) = (self.off.is_on(Check::Replies), self.failures.clone());
         let reply_result = ask.into_future();
-        let task = tokio::spawn(async move {
+        let task = async move {
             let reply_result = match reply_result.await {
                 Ok(reply) if check => checks::reply::<C>(&reply).or_else(|failure| {
                     failures.lock().push(failure);
@@ -156,8 +162,9 @@ impl<E: EventSourced> Harness<E> {
             };
             // The test may have dropped the result of `run`.
             let _ = reply_tx.send(reply_result);
-        });
-        (task, coming)
+        };
+        // Boxing keeps Tokio's task code from being compiled for each command.
+        (tokio::spawn(task.boxed()), coming)
     }
 
     /// Finishes a step: runs all ready work, performs the checks and returns the result.

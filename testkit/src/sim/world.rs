@@ -34,6 +34,9 @@ use crate::simulator::{
     rng::Rng,
 };
 
+/// A client with its type erased, so that its task is not compiled again for each test.
+type Client = Arc<dyn Fn(World, usize) -> BoxFuture<'static, ()> + Send + Sync>;
+
 /// The violation reported if a task of the test panics.
 const PANICKED: &str = "a task of the test panicked";
 /// Polling interval for conditions.
@@ -374,8 +377,11 @@ impl World {
         count: usize,
         client: impl Fn(World, usize) -> F + Send + Sync + 'static,
     ) {
+        self.spawn_clients(count, Arc::new(move |world, number| Box::pin(client(world, number))));
+    }
+
+    fn spawn_clients(&self, count: usize, client: Client) {
         self.inner.recorder.add("clients", count as u64);
-        let client = Arc::new(client);
         for number in 0..count {
             let (world, client) = (self.clone(), client.clone());
             self.spawn(async move {
@@ -392,6 +398,10 @@ impl World {
     /// Spawns a background task. It must finish within one minute of virtual time after the script
     /// returns.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed(Box::pin(task));
+    }
+
+    fn spawn_boxed(&self, task: BoxFuture<'static, ()>) {
         let inner = self.inner.clone();
         self.inner.tasks.lock().spawn(async move {
             if AssertUnwindSafe(task).catch_unwind().await.is_err() {
