@@ -1,5 +1,5 @@
-//! The demo: `cargo run --example billing`. It runs the application in `lib.rs` on three processes, kills
-//! them under load, and checks that nothing was lost or done twice.
+//! The demo: `cargo run --example billing`. It runs the application in `lib.rs` on three processes,
+//! kills them under load, and checks that nothing was lost or done twice.
 
 /// Returns an error with this message unless the condition holds.
 macro_rules! ensure {
