@@ -37,14 +37,13 @@ fn in_table(address: SocketAddr) -> Option<String> {
     Some(format!("{:08X}:{:04X}", u32::from_ne_bytes(address.ip().octets()), address.port()))
 }
 
-#[cfg(test)]
+#[cfg(all(test, target_os = "linux"))]
 mod tests {
     use std::net::{TcpListener, TcpStream};
 
     use super::*;
 
     #[test]
-    #[cfg(target_os = "linux")]
     fn connection_is_attributed_to_its_process() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let _mine = TcpStream::connect(listener.local_addr().expect("an address")).expect("there");
