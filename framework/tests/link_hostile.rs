@@ -137,7 +137,7 @@ async fn check_connection_flood(site: Site) {
     legitimate.reach(&victim.address().to_string());
     let session = received.up(legitimate.me()).await;
     let took = begun.elapsed();
-    assert!(took < Duration::from_secs(2), "connecting took {took:?}");
+    assert!(took < Duration::from_secs(1), "connecting took {took:?}");
 
     let rejected = || victim.rejections().by_us.values().sum::<u64>();
     wait_until("all 400 connections were rejected", || rejected() >= 400).await;
