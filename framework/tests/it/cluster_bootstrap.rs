@@ -193,15 +193,6 @@ async fn start_in_random_order(seed: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn identical_nodes_form_one_cluster_in_any_order() {
-    let given = std::env::var("SEED").ok().map(|seed| seed.parse().unwrap());
-    let first: u64 = given.unwrap_or_else(|| Env::production().entropy.next_u64());
-    println!("replay with SEED={first}");
-    let rounds = stream::iter(0..20).map(|round| start_in_random_order(first.wrapping_add(round)));
-    assert_eq!(rounds.buffer_unordered(5).count().await, 20);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn standalone_directory_is_converted_although_nodes_are_expected() {
     let (home, ca) = home_with_ca();
     let config = tcp_config(home.path(), &ca, 1, &tcp_seeds(1));
@@ -278,4 +269,19 @@ async fn members_are_not_ready_while_they_see_a_second_cluster() {
     clusters[1].shutdown().await;
     until(&clusters[0], &is_ready).await;
     clusters[0].shutdown().await;
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn identical_nodes_form_one_cluster_in_any_order() {
+        let given = std::env::var("SEED").ok().map(|seed| seed.parse().unwrap());
+        let first: u64 = given.unwrap_or_else(|| Env::production().entropy.next_u64());
+        println!("replay with SEED={first}");
+        let rounds =
+            stream::iter(0..20).map(|round| start_in_random_order(first.wrapping_add(round)));
+        assert_eq!(rounds.buffer_unordered(5).count().await, 20);
+    }
 }

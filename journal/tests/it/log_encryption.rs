@@ -117,29 +117,6 @@ async fn wrong_or_missing_key_is_not_corruption_and_changes_nothing() {
     assert!(before == files(dir.path()));
 }
 
-#[tokio::test]
-async fn any_damage_to_a_packed_file_is_corruption() {
-    for keys in [None, keyring(1)] {
-        let dir = tempfile::tempdir().unwrap();
-        let mut config = config(dir.path(), keys.clone());
-        config.compress = Some(true);
-        let log = sample(config, 12).await;
-        log.shutdown().await;
-        let is_sealed = |path: &PathBuf| path.extension().is_some_and(|it| it == "sealed");
-        let (path, intact) = files(dir.path()).into_iter().find(|it| is_sealed(&it.0)).unwrap();
-        assert!(intact.len() < 2000, "{} bytes are not compressed", intact.len());
-        for at in (0..intact.len()).step_by(3) {
-            let mut flipped = intact.clone();
-            flipped[at] ^= 1 << (at % 8);
-            for damaged in [&flipped[..], &intact[..at]] {
-                fs::write(&path, damaged).unwrap();
-                let checked = check(dir.path(), keys.clone(), 12);
-                assert!(matches!(checked, Err(JournalError::Corrupt(_))), "{at}: {checked:?}");
-            }
-        }
-    }
-}
-
 /// A checksum can be recomputed by anyone who can write the file.
 #[tokio::test]
 async fn frame_with_a_forged_checksum_is_rejected() {
@@ -203,5 +180,33 @@ async fn version_3_golden_files_open() {
             }
         }
         check(&golden, keys, 12).unwrap();
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn any_damage_to_a_packed_file_is_corruption() {
+        for keys in [None, keyring(1)] {
+            let dir = tempfile::tempdir().unwrap();
+            let mut config = config(dir.path(), keys.clone());
+            config.compress = Some(true);
+            let log = sample(config, 12).await;
+            log.shutdown().await;
+            let is_sealed = |path: &PathBuf| path.extension().is_some_and(|it| it == "sealed");
+            let (path, intact) = files(dir.path()).into_iter().find(|it| is_sealed(&it.0)).unwrap();
+            assert!(intact.len() < 2000, "{} bytes are not compressed", intact.len());
+            for at in (0..intact.len()).step_by(3) {
+                let mut flipped = intact.clone();
+                flipped[at] ^= 1 << (at % 8);
+                for damaged in [&flipped[..], &intact[..at]] {
+                    fs::write(&path, damaged).unwrap();
+                    let checked = check(dir.path(), keys.clone(), 12);
+                    assert!(matches!(checked, Err(JournalError::Corrupt(_))), "{at}: {checked:?}");
+                }
+            }
+        }
     }
 }

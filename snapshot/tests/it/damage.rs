@@ -129,17 +129,11 @@ const ALL_DAMAGE: [Damage; 5] =
     [Damage::Flip, Damage::Misdirected, Damage::Garbage, Damage::Zeros, Damage::Truncated];
 
 #[tokio::test]
-async fn bit_flip_never_yields_wrong_state() {
-    damaged_stores(KEYS, &[Damage::Flip], 0..2_000).await;
+async fn a_little_damage_never_yields_wrong_state() {
+    damaged_stores(KEYS, &ALL_DAMAGE, 0..30).await;
 }
 
-#[tokio::test]
-async fn any_damage_never_yields_wrong_state() {
-    damaged_stores(KEYS, &ALL_DAMAGE, 0..500).await;
-    damaged_stores(DEEP_KEYS, &ALL_DAMAGE, 0..30).await;
-}
-
-/// A longer run of the same checks, for an idle machine. Run it with `-- --ignored`.
+/// A longer run than the slow tests, for an idle machine. Run it with `-- --ignored`.
 #[tokio::test]
 #[ignore = "takes minutes"]
 async fn any_damage_never_yields_wrong_state_extended() {
@@ -295,5 +289,22 @@ async fn failed_reads_return_errors_and_recover() {
         disk.set_fault(Fault::None);
         assert!(check(&store, KEYS, "after").await > KEYS);
         store.shutdown().await;
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn bit_flip_never_yields_wrong_state() {
+        damaged_stores(KEYS, &[Damage::Flip], 0..2_000).await;
+    }
+
+    #[tokio::test]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn any_damage_never_yields_wrong_state() {
+        damaged_stores(KEYS, &ALL_DAMAGE, 0..500).await;
+        damaged_stores(DEEP_KEYS, &ALL_DAMAGE, 0..30).await;
     }
 }

@@ -11,24 +11,6 @@ async fn steps_of_creation() -> u64 {
 }
 
 #[tokio::test]
-async fn store_opens_after_crash_at_any_creation_step() {
-    let steps = steps_of_creation().await;
-    assert!(steps > 5, "{steps} steps");
-    for step in 1..=steps {
-        for seed in 0..20 {
-            let disk = CrashDisk::default();
-            disk.set_fault(Fault::CrashAt(step));
-            let _ = open(&disk).await;
-            let disk = crashed(&disk, &mut Random(seed));
-            let store = open(&disk).await.unwrap_or_else(|e| panic!("step {step} {seed}: {e}"));
-            assert_eq!(disk.names(), ["snapshots.redb"], "step {step} {seed}: no leftover files");
-            store.save(vec![snap("1", 1)], Retention::All).await.expect("saves");
-            assert_eq!(store.load(&id("1"), Criteria::ALL).await, Ok(Some(snap("1", 1))));
-        }
-    }
-}
-
-#[tokio::test]
 async fn failed_creation_step_returns_error_and_retry_succeeds() {
     for step in 1..=steps_of_creation().await {
         let disk = CrashDisk::default();
@@ -73,25 +55,6 @@ async fn check_acked(disk: &CrashDisk, acked: &[u64], what: &str) {
     }
     assert_eq!(store.damaged(), 0, "{what}: a crash must not cause damage");
     store.shutdown().await;
-}
-
-#[tokio::test]
-async fn acknowledged_saves_survive_a_crash_at_any_step() {
-    for seed in 0..400 {
-        let mut random = Random(seed);
-        let disk = CrashDisk::default();
-        let step = 1 + random.below(400);
-        // In every other run, a single operation fails and the power loss comes afterwards.
-        disk.set_fault(if seed % 2 == 0 { Fault::CrashAt(step) } else { Fault::FailAt(step) });
-        let acked = save_until_crash(&disk, 1).await;
-        let disk = crashed(&disk, &mut random);
-        // Crash again during or after recovery.
-        disk.set_fault(Fault::CrashAt(1 + random.below(100)));
-        let again = save_until_crash(&disk, 13).await;
-        let disk = crashed(&disk, &mut random);
-        let acked: Vec<_> = acked.iter().zip(&again).map(|(a, b)| *a.max(b)).collect();
-        check_acked(&disk, &acked, &format!("seed {seed}")).await;
-    }
 }
 
 /// Saves large states until the disk is full.
@@ -257,4 +220,51 @@ async fn saves_beyond_queue_limit_are_rejected() {
     }
     assert!(rejected > 0 && rejected < 10, "{rejected} rejected");
     store.save(vec![snap("11", 6)], Retention::All).await.expect("saves");
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn acknowledged_saves_survive_a_crash_at_any_step() {
+        for seed in 0..400 {
+            let mut random = Random(seed);
+            let disk = CrashDisk::default();
+            let step = 1 + random.below(400);
+            // In every other run, a single operation fails and the power loss comes afterwards.
+            disk.set_fault(if seed % 2 == 0 { Fault::CrashAt(step) } else { Fault::FailAt(step) });
+            let acked = save_until_crash(&disk, 1).await;
+            let disk = crashed(&disk, &mut random);
+            // Crash again during or after recovery.
+            disk.set_fault(Fault::CrashAt(1 + random.below(100)));
+            let again = save_until_crash(&disk, 13).await;
+            let disk = crashed(&disk, &mut random);
+            let acked: Vec<_> = acked.iter().zip(&again).map(|(a, b)| *a.max(b)).collect();
+            check_acked(&disk, &acked, &format!("seed {seed}")).await;
+        }
+    }
+
+    #[tokio::test]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn store_opens_after_crash_at_any_creation_step() {
+        let steps = steps_of_creation().await;
+        assert!(steps > 5, "{steps} steps");
+        for step in 1..=steps {
+            for seed in 0..20 {
+                let disk = CrashDisk::default();
+                disk.set_fault(Fault::CrashAt(step));
+                let _ = open(&disk).await;
+                let disk = crashed(&disk, &mut Random(seed));
+                let store = open(&disk).await.unwrap_or_else(|e| panic!("step {step} {seed}: {e}"));
+                assert_eq!(
+                    disk.names(),
+                    ["snapshots.redb"],
+                    "step {step} {seed}: no leftover files"
+                );
+                store.save(vec![snap("1", 1)], Retention::All).await.expect("saves");
+                assert_eq!(store.load(&id("1"), Criteria::ALL).await, Ok(Some(snap("1", 1))));
+            }
+        }
+    }
 }

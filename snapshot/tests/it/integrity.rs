@@ -76,18 +76,24 @@ async fn damaged_page_is_reported_or_loses_nothing() {
     }
 }
 
-/// The header names two commits with the same snapshots, so either redb or salvaging finds them.
-#[tokio::test]
-async fn bit_flip_in_header_loses_nothing() {
-    let every_bit = (0..UNCHECKED_HEADER).flat_map(|at| (0..8).map(move |bit| (at, bit)));
-    let sample = (UNCHECKED_HEADER..HEADER).step_by(3).map(|at| (at, at % 8));
-    let flips: Vec<_> = every_bit.chain(sample).collect();
-    for (name, bytes) in files().await {
-        for &(at, bit) in &flips {
-            let what = format!("{name}, byte {at}, bit {bit}");
-            let store = open(&flipped(&bytes, at, bit)).await;
-            let store = store.unwrap_or_else(|error| panic!("{what}: {error}"));
-            assert_complete(&store, &what).await;
+mod slow {
+    use super::*;
+
+    /// The header names two commits with the same snapshots, so either redb or salvaging finds
+    /// them.
+    #[tokio::test]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn bit_flip_in_header_loses_nothing() {
+        let every_bit = (0..UNCHECKED_HEADER).flat_map(|at| (0..8).map(move |bit| (at, bit)));
+        let sample = (UNCHECKED_HEADER..HEADER).step_by(3).map(|at| (at, at % 8));
+        let flips: Vec<_> = every_bit.chain(sample).collect();
+        for (name, bytes) in files().await {
+            for &(at, bit) in &flips {
+                let what = format!("{name}, byte {at}, bit {bit}");
+                let store = open(&flipped(&bytes, at, bit)).await;
+                let store = store.unwrap_or_else(|error| panic!("{what}: {error}"));
+                assert_complete(&store, &what).await;
+            }
         }
     }
 }

@@ -218,23 +218,6 @@ fn deleted_entity_completes_its_call_without_the_result() {
     assert_eq!(kit.block_on(kit.node().keys::<Order>(None, 10)).unwrap(), [""; 0]);
 }
 
-#[test]
-fn backlog_leaves_memory_and_delays_no_other_activity() {
-    const CALLS: usize = 2_000;
-    let (mut kit, attempts) = kit(Order::default(), ActivitySettings::default().concurrency(50));
-    let order = |node: &Node, key: usize| node.entity::<Order>(&key.to_string()).unwrap();
-    let pay = |key| order(kit.node(), key).ask(Pay(Plan::TakeMs(10_000))).into_future();
-    kit.block_on(futures_util::future::try_join_all((0..CALLS).map(pay))).unwrap();
-    kit.run(Notify);
-    kit.advance(secs(8));
-    assert_eq!((kit.state(), attempts.counts().0), (vec![Ok(0)], 50));
-    assert_eq!(metric(&kit, "duractor_activity_waiting") as usize, CALLS - 50);
-    let active = kit.node().inspect().local_kinds()[0].active;
-    assert!(active <= 1_024 + 50 + 1, "{active}");
-    kit.advance(secs(410));
-    assert_eq!((attempts.counts(), calls(&kit)), ((CALLS, CALLS), vec![]));
-}
-
 /// Cause: an entity that was passivated postponed the wakeup that its activity had just requested.
 /// Consequence: its call waited for ten minutes. Fix: a wakeup that is due is not postponed.
 #[test]
@@ -328,27 +311,51 @@ fn call_is_rejected_while_a_member_has_a_release_without_activities() {
     assert_eq!(attempts.counts().1, 1);
 }
 
-#[test]
-fn calls_survive_failovers_and_a_split() {
-    let attempts = Attempts::default();
-    passes(cluster(&attempts), 1, async |world: World| {
-        for key in 0..20 {
-            let plan = [Plan::SucceedAt(4), Plan::TakeMs(3_000)][key % 2];
-            world.ask::<Order, _>(key.to_string(), Pay(plan)).await.unwrap();
-        }
-        world.cluster(1).unwrap().split(ShardId(1), "a test").await.unwrap();
-        for node in 1..=3 {
-            world.crash(node);
-            world.advance(secs(1)).await;
-            world.restart(node);
-            world.advance(secs(1)).await;
-        }
-        world.advance(secs(20)).await;
-        for key in 0..20 {
-            let outcomes = world.ask::<Order, _>(key.to_string(), Outcomes).await.unwrap();
-            assert_eq!(outcomes, [Ok([4, 1][key % 2])]);
-        }
-    });
-    let (all, keys) = attempts.counts();
-    assert!(keys == 20 && all > 50, "{all} attempts with {keys} keys");
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn backlog_leaves_memory_and_delays_no_other_activity() {
+        const CALLS: usize = 2_000;
+        let (mut kit, attempts) =
+            kit(Order::default(), ActivitySettings::default().concurrency(50));
+        let order = |node: &Node, key: usize| node.entity::<Order>(&key.to_string()).unwrap();
+        let pay = |key| order(kit.node(), key).ask(Pay(Plan::TakeMs(10_000))).into_future();
+        kit.block_on(futures_util::future::try_join_all((0..CALLS).map(pay))).unwrap();
+        kit.run(Notify);
+        kit.advance(secs(8));
+        assert_eq!((kit.state(), attempts.counts().0), (vec![Ok(0)], 50));
+        assert_eq!(metric(&kit, "duractor_activity_waiting") as usize, CALLS - 50);
+        let active = kit.node().inspect().local_kinds()[0].active;
+        assert!(active <= 1_024 + 50 + 1, "{active}");
+        kit.advance(secs(410));
+        assert_eq!((attempts.counts(), calls(&kit)), ((CALLS, CALLS), vec![]));
+    }
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn calls_survive_failovers_and_a_split() {
+        let attempts = Attempts::default();
+        passes(cluster(&attempts), 1, async |world: World| {
+            for key in 0..20 {
+                let plan = [Plan::SucceedAt(4), Plan::TakeMs(3_000)][key % 2];
+                world.ask::<Order, _>(key.to_string(), Pay(plan)).await.unwrap();
+            }
+            world.cluster(1).unwrap().split(ShardId(1), "a test").await.unwrap();
+            for node in 1..=3 {
+                world.crash(node);
+                world.advance(secs(1)).await;
+                world.restart(node);
+                world.advance(secs(1)).await;
+            }
+            world.advance(secs(20)).await;
+            for key in 0..20 {
+                let outcomes = world.ask::<Order, _>(key.to_string(), Outcomes).await.unwrap();
+                assert_eq!(outcomes, [Ok([4, 1][key % 2])]);
+            }
+        });
+        let (all, keys) = attempts.counts();
+        assert!(keys == 20 && all > 50, "{all} attempts with {keys} keys");
+    }
 }

@@ -169,22 +169,6 @@ fn correct_log_survives() {
     }
 }
 
-#[test]
-fn each_bug_is_caught() {
-    let lying = DiskFaults::default().rule(Rule::on(Op::Sync, Fault::Lie));
-    for (bug, faults) in [
-        (Bug::AckBeforeSync, DiskFaults::default()),
-        (Bug::RetrySync, failing()),
-        (Bug::NoDirectorySync, DiskFaults::default()),
-        (Bug::NoChecksum, DiskFaults::default()),
-        (Bug::None, lying),
-    ] {
-        let caught = violations(&faults, bug);
-        println!("{bug:?}: {caught} of {SEEDS} seeds");
-        assert!(caught > 20, "{bug:?}: {caught}");
-    }
-}
-
 /// Flips one bit in a log of ten durable records and reopens it. Returns `true` if all records are
 /// returned or the log is rejected.
 fn flip(seed: u64, bug: Bug) -> bool {
@@ -208,4 +192,25 @@ fn bit_flips_expose_truncation_at_corruption() {
     assert!((0..SEEDS).all(|seed| flip(seed, Bug::None)));
     assert!((0..SEEDS).filter(|seed| !flip(*seed, Bug::CutAtCorruption)).count() > 20);
     assert!((0..SEEDS).filter(|seed| !flip(*seed, Bug::NoChecksum)).count() > 20);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn each_bug_is_caught() {
+        let lying = DiskFaults::default().rule(Rule::on(Op::Sync, Fault::Lie));
+        for (bug, faults) in [
+            (Bug::AckBeforeSync, DiskFaults::default()),
+            (Bug::RetrySync, failing()),
+            (Bug::NoDirectorySync, DiskFaults::default()),
+            (Bug::NoChecksum, DiskFaults::default()),
+            (Bug::None, lying),
+        ] {
+            let caught = violations(&faults, bug);
+            println!("{bug:?}: {caught} of {SEEDS} seeds");
+            assert!(caught > 20, "{bug:?}: {caught}");
+        }
+    }
 }

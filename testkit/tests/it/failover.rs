@@ -55,25 +55,30 @@ fn silent_leader_is_replaced_after_its_lease() {
     }
 }
 
-#[test]
-fn idle_shards_send_no_messages_of_their_own() {
-    let frames = |shards| {
-        let counted = std::sync::Mutex::new(Vec::new());
-        passes(with_default_timing(shards), 1, async |world: World| {
-            for is_dead in [false, true] {
-                if is_dead {
-                    world.kill(3);
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn idle_shards_send_no_messages_of_their_own() {
+        let frames = |shards| {
+            let counted = std::sync::Mutex::new(Vec::new());
+            passes(with_default_timing(shards), 1, async |world: World| {
+                for is_dead in [false, true] {
+                    if is_dead {
+                        world.kill(3);
+                    }
+                    world.advance(IDLE).await;
+                    let before = world.frames_sent();
+                    world.advance(secs(2)).await;
+                    counted.lock().unwrap().push(world.frames_sent() - before);
                 }
-                world.advance(IDLE).await;
-                let before = world.frames_sent();
-                world.advance(secs(2)).await;
-                counted.lock().unwrap().push(world.frames_sent() - before);
-            }
-            let ask = world.entity::<Counter>("after").at(1).ask(Count).await;
-            assert_eq!(ask.unwrap(), 1, "a sleeping group accepts a write");
-        });
-        counted.into_inner().unwrap()
-    };
-    let (few, many) = (frames(6), frames(24));
-    assert!(few.iter().zip(&many).all(|(few, many)| *many < few * 5 / 4), "{few:?}, {many:?}");
+                let ask = world.entity::<Counter>("after").at(1).ask(Count).await;
+                assert_eq!(ask.unwrap(), 1, "a sleeping group accepts a write");
+            });
+            counted.into_inner().unwrap()
+        };
+        let (few, many) = (frames(6), frames(24));
+        assert!(few.iter().zip(&many).all(|(few, many)| *many < few * 5 / 4), "{few:?}, {many:?}");
+    }
 }

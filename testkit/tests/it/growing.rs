@@ -121,47 +121,52 @@ async fn use_node(node: &Node) -> (u64, u64) {
     (count, token)
 }
 
-#[test]
-fn conversion_of_a_standalone_directory_survives_a_crash_at_every_step() {
-    let convert = async |sim: SimEnv, step: u64| {
-        let node = start(&sim, None).await.unwrap();
-        let mut token = 0;
-        for _ in 0..7 {
-            token = use_node(&node).await.1;
-        }
-        node.shutdown().await;
+mod slow {
+    use super::*;
 
-        sim.disk().crash_at(step);
-        if let Ok(node) = start(&sim, Some(true)).await {
-            node.kill().await;
-            node.cluster().unwrap().shutdown().await;
-        }
-        let has_crashed = sim.disk().is_down();
-        sim.disk().heal();
-        sim.crash();
-        let node = match start(&sim, Some(true)).await {
-            Err(NodeError::Cluster(ClusterError::AlreadyFormed { .. })) => {
-                start(&sim, Some(false)).await
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn conversion_of_a_standalone_directory_survives_a_crash_at_every_step() {
+        let convert = async |sim: SimEnv, step: u64| {
+            let node = start(&sim, None).await.unwrap();
+            let mut token = 0;
+            for _ in 0..7 {
+                token = use_node(&node).await.1;
             }
-            started => started,
-        };
-        let node = node.unwrap();
-        assert_eq!(node.cluster().unwrap().state().shards, 2);
-        let (count, next_token) = use_node(&node).await;
-        assert!(count == 8 && next_token > token, "step {step}: {count}, {next_token}");
-        node.shutdown().await;
-
-        // Until a replica has moved, the directory can still be used without the cluster.
-        for (bootstrap, expected) in
-            [(None, 9), (Some(false), 10)].into_iter().filter(|_| !has_crashed)
-        {
-            let node = start(&sim, bootstrap).await.unwrap();
-            assert_eq!(use_node(&node).await.0, expected, "step {step}");
             node.shutdown().await;
-        }
-        has_crashed
-    };
-    let crashes =
-        (1..1_000).take_while(|step| run_sim(*step, async |sim| convert(sim, *step).await));
-    assert!((10..999).contains(&crashes.count()));
+
+            sim.disk().crash_at(step);
+            if let Ok(node) = start(&sim, Some(true)).await {
+                node.kill().await;
+                node.cluster().unwrap().shutdown().await;
+            }
+            let has_crashed = sim.disk().is_down();
+            sim.disk().heal();
+            sim.crash();
+            let node = match start(&sim, Some(true)).await {
+                Err(NodeError::Cluster(ClusterError::AlreadyFormed { .. })) => {
+                    start(&sim, Some(false)).await
+                }
+                started => started,
+            };
+            let node = node.unwrap();
+            assert_eq!(node.cluster().unwrap().state().shards, 2);
+            let (count, next_token) = use_node(&node).await;
+            assert!(count == 8 && next_token > token, "step {step}: {count}, {next_token}");
+            node.shutdown().await;
+
+            // Until a replica has moved, the directory can still be used without the cluster.
+            for (bootstrap, expected) in
+                [(None, 9), (Some(false), 10)].into_iter().filter(|_| !has_crashed)
+            {
+                let node = start(&sim, bootstrap).await.unwrap();
+                assert_eq!(use_node(&node).await.0, expected, "step {step}");
+                node.shutdown().await;
+            }
+            has_crashed
+        };
+        let crashes =
+            (1..1_000).take_while(|step| run_sim(*step, async |sim| convert(sim, *step).await));
+        assert!((10..999).contains(&crashes.count()));
+    }
 }

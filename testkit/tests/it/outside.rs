@@ -75,22 +75,6 @@ async fn mail(singleton: Singleton, mailer: Endpoint<u64, ()>) -> Result<(), Box
     }
 }
 
-#[sim_test(app, seeds = 10)]
-async fn each_order_is_mailed_despite_crashes(world: World) -> Result<(), AskError> {
-    world.nemesis(Nemesis::of([Fault::Crash, Fault::Kill]));
-    for order in 0..ORDERS {
-        world.ask::<Shop, _>("shop", Place { order }).await?;
-        world.advance(millis(50)).await;
-    }
-    let mailer = mailer(&world);
-    let all = async || {
-        let mailed: BTreeSet<u64> = mailer.received().into_iter().collect();
-        mailed.len() as u64 == ORDERS
-    };
-    world.until("each order is mailed", secs(60), all).await;
-    Ok(())
-}
-
 /// Cause: a rejected call took no time. Consequence: an application that retried immediately kept
 /// virtual time from advancing, and its test hung. Fix: each call takes at least 1 ms.
 #[sim_test(app, seeds = 1)]
@@ -208,4 +192,25 @@ fn call_may_arrive_after_those_of_next_owner() {
         outcome.marks["a lower token came later"] > 0
     };
     assert!((0..10).any(is_late));
+}
+
+mod slow {
+    use super::*;
+
+    #[sim_test(app, seeds = 10)]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn each_order_is_mailed_despite_crashes(world: World) -> Result<(), AskError> {
+        world.nemesis(Nemesis::of([Fault::Crash, Fault::Kill]));
+        for order in 0..ORDERS {
+            world.ask::<Shop, _>("shop", Place { order }).await?;
+            world.advance(millis(50)).await;
+        }
+        let mailer = mailer(&world);
+        let all = async || {
+            let mailed: BTreeSet<u64> = mailer.received().into_iter().collect();
+            mailed.len() as u64 == ORDERS
+        };
+        world.until("each order is mailed", secs(60), all).await;
+        Ok(())
+    }
 }

@@ -318,20 +318,6 @@ fn found(mistake: Mistake) -> String {
     })
 }
 
-#[test]
-fn application_mistakes_are_detected() {
-    for (mistake, sign) in [
-        (Mistake::Remembers, "violation: A/L: "),
-        (Mistake::AnswersRemembered, "got a reply that differs from its handler's decision"),
-        (Mistake::ImpureApply, "violation: "),
-    ] {
-        let text = found(mistake);
-        assert!(text.contains(sign), "{mistake:?}: {text}");
-        assert!(text.contains(" of account/"), "{mistake:?}: {text}");
-        assert!(text.contains("replay: SIM_SEED="), "{mistake:?}: {text}");
-    }
-}
-
 /// Cause: an invalid command, such as one with an invalid key, only returned an error that tests
 /// ignore, and checked commands were not counted. Consequence: a test that checked nothing passed.
 /// Fix: both cases fail the test.
@@ -730,24 +716,6 @@ fn cluster_that_cannot_form_is_reported() {
     let outcome = sim.run(1, async |_| ());
     assert_violation(&outcome, "never became fully replicated");
     assert!(outcome.trace.iter().any(|line| line.contains("heartbeat_ms")), "{:?}", outcome.trace);
-}
-
-#[test]
-fn runs_of_a_seed_are_equal() {
-    let run = |seed| {
-        with(Mistake::None).run(seed, async |world: World| {
-            load(&world);
-            world.nemesis(Nemesis::default());
-            world.advance(secs(2)).await;
-        })
-    };
-    for seed in 0..5 {
-        let (one, other) = (run(seed), run(seed));
-        one.passed();
-        assert_eq!(one, other);
-        assert!(one.checked > 20, "{} commands", one.checked);
-    }
-    assert_ne!(run(1).trace_hash, run(2).trace_hash);
 }
 
 #[test]
@@ -1160,5 +1128,39 @@ mod slow {
         });
         world.nemesis(Nemesis::default().every(millis(300)));
         world.advance(secs(3)).await;
+    }
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn runs_of_a_seed_are_equal() {
+        let run = |seed| {
+            with(Mistake::None).run(seed, async |world: World| {
+                load(&world);
+                world.nemesis(Nemesis::default());
+                world.advance(secs(2)).await;
+            })
+        };
+        for seed in 0..5 {
+            let (one, other) = (run(seed), run(seed));
+            one.passed();
+            assert_eq!(one, other);
+            assert!(one.checked > 20, "{} commands", one.checked);
+        }
+        assert_ne!(run(1).trace_hash, run(2).trace_hash);
+    }
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn application_mistakes_are_detected() {
+        for (mistake, sign) in [
+            (Mistake::Remembers, "violation: A/L: "),
+            (Mistake::AnswersRemembered, "got a reply that differs from its handler's decision"),
+            (Mistake::ImpureApply, "violation: "),
+        ] {
+            let text = found(mistake);
+            assert!(text.contains(sign), "{mistake:?}: {text}");
+            assert!(text.contains(" of account/"), "{mistake:?}: {text}");
+            assert!(text.contains("replay: SIM_SEED="), "{mistake:?}: {text}");
+        }
     }
 }

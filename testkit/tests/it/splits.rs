@@ -98,35 +98,6 @@ fn erasures_do_not_wait_for_requests_that_a_split_interrupted() {
     }
 }
 
-// A query that a split interrupted failed the whole import or export. It is now divided between
-// the two shards, or repeated.
-#[test]
-fn imports_and_exports_continue_through_splits() {
-    for seed in 0..3 {
-        passes(sim(4).shards(1), seed, async |world: World| {
-            let node = world.node(4).unwrap();
-            let mut keys = 0;
-            during_splits(&world, [0, 1], async || {
-                let line = |key| format!(r#"{{"kind":"counter","key":{key},"name":"Counted"}}"#);
-                let text = (keys..keys + 8).map(line).collect::<Vec<_>>().join("\n");
-                let import = Import::read(text.as_bytes(), || Ok(Cursor::new(Vec::new())));
-                let report = node.import(import.unwrap()).await.unwrap();
-                assert_eq!(report.events + report.skipped, 8);
-                keys += 8;
-            })
-            .await;
-            during_splits(&world, [0, 2], async || {
-                let chunks = node.export(Selection::default()).await.unwrap();
-                let text = chunks.map(Result::unwrap).collect::<Vec<_>>().await.concat();
-                let text = String::from_utf8(text).unwrap();
-                let lines: Vec<_> = text.lines().filter(|it| it.contains("Counted")).collect();
-                assert_eq!((lines.len(), BTreeSet::from_iter(&lines).len()), (keys, keys));
-            })
-            .await;
-        });
-    }
-}
-
 #[test]
 fn node_that_missed_splits_catches_up_and_serves_them() {
     passes(sim(3).shards(2), 1, async |world: World| {
@@ -175,6 +146,37 @@ mod slow {
                 let map = world.cluster(1).unwrap().shard_map();
                 let id = |key: u64| EntityId::new("counter", &key.to_string()).unwrap();
                 assert_eq!((0..KEYS).map(|key| map.of(&id(key))).collect::<BTreeSet<_>>().len(), 6);
+            });
+        }
+    }
+
+    // A query that a split interrupted failed the whole import or export. It is now divided between
+    // the two shards, or repeated.
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn imports_and_exports_continue_through_splits() {
+        for seed in 0..3 {
+            passes(sim(4).shards(1), seed, async |world: World| {
+                let node = world.node(4).unwrap();
+                let mut keys = 0;
+                during_splits(&world, [0, 1], async || {
+                    let line =
+                        |key| format!(r#"{{"kind":"counter","key":{key},"name":"Counted"}}"#);
+                    let text = (keys..keys + 8).map(line).collect::<Vec<_>>().join("\n");
+                    let import = Import::read(text.as_bytes(), || Ok(Cursor::new(Vec::new())));
+                    let report = node.import(import.unwrap()).await.unwrap();
+                    assert_eq!(report.events + report.skipped, 8);
+                    keys += 8;
+                })
+                .await;
+                during_splits(&world, [0, 2], async || {
+                    let chunks = node.export(Selection::default()).await.unwrap();
+                    let text = chunks.map(Result::unwrap).collect::<Vec<_>>().await.concat();
+                    let text = String::from_utf8(text).unwrap();
+                    let lines: Vec<_> = text.lines().filter(|it| it.contains("Counted")).collect();
+                    assert_eq!((lines.len(), BTreeSet::from_iter(&lines).len()), (keys, keys));
+                })
+                .await;
             });
         }
     }

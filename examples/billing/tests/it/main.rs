@@ -70,13 +70,20 @@ async fn usage_is_charged_once_despite_crashes(world: World) {
     assert_eq!((charges.len(), charges.values().sum()), (6, 21));
 }
 
-#[test]
-fn demo_passes_and_removes_its_data() {
-    let temp = tempfile::tempdir().unwrap();
-    // The nodes inherit the pipe for errors, so this also waits until none of them is left.
-    let demo =
-        Command::new(env!("CARGO_BIN_EXE_billing")).env("TMPDIR", temp.path()).output().unwrap();
-    let output = String::from_utf8([demo.stdout, demo.stderr].concat()).unwrap();
-    assert!(demo.status.success() && output.contains("Passed"), "{output}");
-    assert_eq!(temp.path().read_dir().unwrap().count(), 0);
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn demo_passes_and_removes_its_data() {
+        let temp = tempfile::tempdir().unwrap();
+        // The nodes inherit the pipe for errors, so this also waits until none of them is left.
+        let demo = Command::new(env!("CARGO_BIN_EXE_billing"))
+            .env("TMPDIR", temp.path())
+            .output()
+            .unwrap();
+        let output = String::from_utf8([demo.stdout, demo.stderr].concat()).unwrap();
+        assert!(demo.status.success() && output.contains("Passed"), "{output}");
+        assert_eq!(temp.path().read_dir().unwrap().count(), 0);
+    }
 }

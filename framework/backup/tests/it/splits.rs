@@ -48,38 +48,43 @@ async fn check(site: &Site, target: Target, rounds: usize) {
     node.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn points_before_and_after_splits_restore() {
-    let site = Site::new();
-    let node = cluster(&site).await;
-    let (backup, mut points) = (site.back_up(&node), Vec::new());
-    for (round, text) in TEXTS.into_iter().enumerate() {
-        for key in keys() {
-            note::<KEPT>(&node, &key, text).await;
-            note::<DELETING>(&node, &key, text).await;
-            if round == 0 || key.as_str() >= "4" {
-                note::<PRIVATE>(&node, &key, text).await;
-            }
-            if round == 1 && key.as_str() < "4" {
-                node.erase(&EntityId::new("private", &key).unwrap()).await.unwrap();
-            }
-        }
-        points.push(backup.flush().await.unwrap());
-        if let Some(shard) = [0, 1, 0].get(round) {
-            node.cluster().unwrap().split(ShardId(*shard), "a test").await.unwrap();
-        }
-    }
-    node.shutdown().await;
-    if std::env::var_os("DURACTOR_WRITE_GOLDEN").is_some() {
-        save(&site);
-    }
-    assert!(site.location().verify().run().await.unwrap().problems.is_empty());
-    for (rounds, point) in (1..).zip(points) {
-        check(&site, Target::Time(point), rounds).await;
-    }
-}
-
 #[tokio::test]
 async fn format_1_with_splits_restores() {
     check(&golden("format-1-splits").await, Target::Latest, TEXTS.len()).await;
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn points_before_and_after_splits_restore() {
+        let site = Site::new();
+        let node = cluster(&site).await;
+        let (backup, mut points) = (site.back_up(&node), Vec::new());
+        for (round, text) in TEXTS.into_iter().enumerate() {
+            for key in keys() {
+                note::<KEPT>(&node, &key, text).await;
+                note::<DELETING>(&node, &key, text).await;
+                if round == 0 || key.as_str() >= "4" {
+                    note::<PRIVATE>(&node, &key, text).await;
+                }
+                if round == 1 && key.as_str() < "4" {
+                    node.erase(&EntityId::new("private", &key).unwrap()).await.unwrap();
+                }
+            }
+            points.push(backup.flush().await.unwrap());
+            if let Some(shard) = [0, 1, 0].get(round) {
+                node.cluster().unwrap().split(ShardId(*shard), "a test").await.unwrap();
+            }
+        }
+        node.shutdown().await;
+        if std::env::var_os("DURACTOR_WRITE_GOLDEN").is_some() {
+            save(&site);
+        }
+        assert!(site.location().verify().run().await.unwrap().problems.is_empty());
+        for (rounds, point) in (1..).zip(points) {
+            check(&site, Target::Time(point), rounds).await;
+        }
+    }
 }

@@ -30,39 +30,45 @@ async fn until(what: &str, is_done: impl AsyncFn() -> bool) {
     panic!("timed out waiting until {what}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn shard_leaves_nothing_behind_and_returns_with_its_deletions() {
-    let (dir, ca) = home_with_ca();
-    let first = start(dir.path(), &ca, 1, "").await;
-    let cluster = first.cluster().unwrap();
-    let bind = async |node| {
-        let affinity = Some(Affinity::Nodes(vec![NodeId(node)]));
-        cluster.bind_shard(ShardId(1), affinity, "a test").await.unwrap();
-    };
-    let all = (0..).map(|n: u32| tally(&first, &format!("{MARKER}-{n}")));
-    let mut in_shard = all.filter(|entity| entity.id().shard(2) == ShardId(1));
-    let (kept, deleted) = (in_shard.next().unwrap(), in_shard.next().unwrap());
-    kept.ask(Add(5)).await.unwrap();
-    deleted.ask(Add(7)).await.unwrap();
-    until("the level is known", async || first.check_level(4).is_ok()).await;
-    let close = async || deleted.ask(Close(0)).request_id(request("close")).await;
-    assert_eq!(close().await.unwrap(), 7);
-    assert!(has_marker(&dir.path().join("1")));
+mod slow {
+    use super::*;
 
-    let second = start(dir.path(), &ca, 2, cluster.address()).await;
-    bind(2).await;
-    for (from, back_to) in [("1", Some(1)), ("2", None)] {
-        until("the files are clean", async || !has_marker(&dir.path().join(from))).await;
-        until("the shard is served", async || kept.ask(Get {}).await.is_ok_and(|it| it == 5)).await;
-        assert_eq!(close().await.unwrap(), 7, "a retry");
-        assert_eq!(keys::<Tally>(&second).await, [kept.id().key()]);
-        if let Some(node) = back_to {
-            bind(node).await;
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn shard_leaves_nothing_behind_and_returns_with_its_deletions() {
+        let (dir, ca) = home_with_ca();
+        let first = start(dir.path(), &ca, 1, "").await;
+        let cluster = first.cluster().unwrap();
+        let bind = async |node| {
+            let affinity = Some(Affinity::Nodes(vec![NodeId(node)]));
+            cluster.bind_shard(ShardId(1), affinity, "a test").await.unwrap();
+        };
+        let all = (0..).map(|n: u32| tally(&first, &format!("{MARKER}-{n}")));
+        let mut in_shard = all.filter(|entity| entity.id().shard(2) == ShardId(1));
+        let (kept, deleted) = (in_shard.next().unwrap(), in_shard.next().unwrap());
+        kept.ask(Add(5)).await.unwrap();
+        deleted.ask(Add(7)).await.unwrap();
+        until("the level is known", async || first.check_level(4).is_ok()).await;
+        let close = async || deleted.ask(Close(0)).request_id(request("close")).await;
+        assert_eq!(close().await.unwrap(), 7);
+        assert!(has_marker(&dir.path().join("1")));
+
+        let second = start(dir.path(), &ca, 2, cluster.address()).await;
+        bind(2).await;
+        for (from, back_to) in [("1", Some(1)), ("2", None)] {
+            until("the files are clean", async || !has_marker(&dir.path().join(from))).await;
+            until("the shard is served", async || kept.ask(Get {}).await.is_ok_and(|it| it == 5))
+                .await;
+            assert_eq!(close().await.unwrap(), 7, "a retry");
+            assert_eq!(keys::<Tally>(&second).await, [kept.id().key()]);
+            if let Some(node) = back_to {
+                bind(node).await;
+            }
         }
+        assert!(second.inspect().delete(kept.id()).await.unwrap());
+        assert_eq!(keys::<Tally>(&second).await, [""; 0]);
+        assert_eq!(kept.ask(Get {}).stale().await.unwrap().reply, 0);
+        second.shutdown().await;
+        first.shutdown().await;
     }
-    assert!(second.inspect().delete(kept.id()).await.unwrap());
-    assert_eq!(keys::<Tally>(&second).await, [""; 0]);
-    assert_eq!(kept.ask(Get {}).stale().await.unwrap().reply, 0);
-    second.shutdown().await;
-    first.shutdown().await;
 }

@@ -350,8 +350,18 @@ pub(super) fn run(seed: u64) {
 }
 
 #[test]
-fn random_histories_match_the_model() {
-    let seeds = std::env::var("LOG_SEEDS").ok().and_then(|n| n.parse().ok()).unwrap_or(300);
-    let first = std::env::var("LOG_SEED").ok().and_then(|n| n.parse().ok()).unwrap_or(0);
-    (first..first + seeds).for_each(run);
+fn a_few_random_histories_match_the_model() {
+    (0..20).for_each(run);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn random_histories_match_the_model() {
+        let seeds = std::env::var("LOG_SEEDS").ok().and_then(|n| n.parse().ok()).unwrap_or(300);
+        let first = std::env::var("LOG_SEED").ok().and_then(|n| n.parse().ok()).unwrap_or(0);
+        (first..first + seeds).for_each(run);
+    }
 }

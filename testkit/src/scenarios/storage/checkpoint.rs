@@ -158,52 +158,6 @@ async fn reopen(log: Probe, sim: &SimEnv, dir: &str, graceful: bool) -> Probe {
     open(sim, dir).await.unwrap()
 }
 
-#[test]
-fn checkpoint_transfers_the_state_at_its_cut() {
-    let (mut hidden, mut runs) = (0, 0);
-    for seed in 0..60 {
-        let done = run_sim(seed, async |sim| {
-            let mut rng = Rng::new(seed);
-            let shard = ShardId(rng.below(2) as u16);
-            let source = open(&sim, "/data/source").await.unwrap();
-            let target = open(&sim, "/data/target").await.unwrap();
-            let steps = rng.below(300) + 1;
-            source.claim(shard).await.unwrap();
-            run_workload(&source, &mut rng, steps, true, true).await;
-            let steps = rng.below(200);
-            run_workload(&target, &mut rng, steps, true, true).await;
-            let cut = ahead(&source, &target, shard, &mut rng).await;
-            let at_cut = observe(&source, shard).await.unwrap();
-            // The shard keeps changing during the transfer.
-            let (steps, maintain) = (rng.below(120), rng.chance(0.5));
-            run_workload(&source, &mut rng, steps, maintain, seed % 3 > 0).await;
-            let later = observe(&source, shard).await.unwrap();
-            let staged = match send(&source, &target, shard, cut, &mut rng).await {
-                Ok(staged) => staged,
-                Err(JournalError::Unavailable { .. }) if maintain && seed % 3 > 0 => return false,
-                Err(error) => panic!("seed {seed}: {error}"),
-            };
-            let other = ShardId(1 - shard.0);
-            let untouched = observe(&target, other).await.unwrap();
-            target.install(staged).await.unwrap();
-            let expected = at_cut.with_deletions_of(&later);
-            assert_eq!(observe(&target, shard).await.unwrap(), expected, "seed {seed}");
-            assert_eq!(observe(&target, other).await.unwrap(), untouched);
-            assert_eq!(target.applied(shard), Some(cut));
-            let target = reopen(target, &sim, "/data/target", seed % 2 == 0).await;
-            assert_eq!(observe(&target, shard).await.unwrap(), expected, "seed {seed}, reopened");
-            assert_eq!(observe(&target, other).await.unwrap(), untouched);
-            assert_eq!(target.applied(shard), Some(cut));
-            assert_eq!(target.membership(shard).as_deref(), Some(MEMBERS));
-            check_still_usable(target, &sim, &mut rng, shard).await;
-            true
-        });
-        runs += 1;
-        hidden += u32::from(!done);
-    }
-    assert!(hidden * 3 < runs, "{hidden} of {runs} cuts were too old");
-}
-
 /// Checks that the log can be written, sealed, merged and reopened normally after a checkpoint.
 async fn check_still_usable(target: Probe, sim: &SimEnv, rng: &mut Rng, shard: ShardId) {
     run_workload(&target, rng, 60, false, true).await;
@@ -227,68 +181,6 @@ async fn source_and_target(sim: &SimEnv, rng: &mut Rng) -> (Probe, Probe, ProbeC
     run_workload(&target, rng, 60, true, true).await;
     let cut = ahead(&source, &target, ShardId(0), rng).await;
     (source, target, cut)
-}
-
-#[test]
-fn entries_after_the_cut_are_kept() {
-    for seed in 0..10 {
-        for step in 1.. {
-            let completed = run_sim(seed, async |sim| {
-                let mut rng = Rng::new(seed);
-                let shard = ShardId(0);
-                let target = open(&sim, "/data/target").await.unwrap();
-                target.claim(shard).await.unwrap();
-                run_workload(&target, &mut rng, 80, true, true).await;
-                let cut = target.applied(shard).unwrap();
-                // Append entries that are durable and acknowledged to a leader, but not yet
-                // applied.
-                let id = entities(shard)[0].clone();
-                let mut seq = target.head(&id).await.unwrap().last_seq;
-                for _ in 0..12 {
-                    let batch = batch(&mut rng, &id, cut.epoch, seq);
-                    seq = seq.plus(batch.events.len() as u64);
-                    target.append(&batch, 0).await.unwrap();
-                }
-                let last = target.last(shard);
-                let mut image = target.image(shard, cut).await.unwrap();
-                let mut receiver = target.intake(shard, cut).unwrap();
-                while let Some(chunk) = image.next_chunk(4_000).unwrap() {
-                    receiver.take(&chunk).unwrap();
-                }
-                let staged = receiver.finish(MEMBERS.into()).unwrap();
-                sim.disk().crash_at(step);
-                let installed = target.install(staged).await;
-                let completed = !sim.disk().is_down();
-                assert!(installed.is_ok() || !completed, "{installed:?}");
-                let target = if completed && seed % 2 == 0 {
-                    sim.disk().heal();
-                    target
-                } else {
-                    drop(target);
-                    sim.disk().heal();
-                    sim.kill();
-                    sim.disk().crash_keeping(Keep::Random);
-                    open(&sim, "/data/target").await.unwrap()
-                };
-                assert_eq!(target.last(shard), last, "seed {seed}, step {step}: entries were lost");
-                target.apply_all(shard).await.unwrap();
-                assert_eq!(target.head(&id).await.unwrap().last_seq, seq, "step {step}");
-                let seen = observe(&target, shard).await.unwrap();
-                let target = reopen(target, &sim, "/data/target", seed % 3 > 0).await;
-                target.apply_all(shard).await.unwrap();
-                assert_eq!(
-                    observe(&target, shard).await.unwrap(),
-                    seen,
-                    "seed {seed}, step {step}"
-                );
-                check_still_usable(target, &sim, &mut rng, shard).await;
-                completed
-            });
-            if completed {
-                break;
-            }
-        }
-    }
 }
 
 /// Flips a bit in the first batch of a shard in every sealed file.
@@ -421,5 +313,125 @@ mod slow {
             }
         }
         assert!(old > 40 && new > 40, "{old} times old, {new} times new");
+    }
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn checkpoint_transfers_the_state_at_its_cut() {
+        let (mut hidden, mut runs) = (0, 0);
+        for seed in 0..60 {
+            let done = run_sim(seed, async |sim| {
+                let mut rng = Rng::new(seed);
+                let shard = ShardId(rng.below(2) as u16);
+                let source = open(&sim, "/data/source").await.unwrap();
+                let target = open(&sim, "/data/target").await.unwrap();
+                let steps = rng.below(300) + 1;
+                source.claim(shard).await.unwrap();
+                run_workload(&source, &mut rng, steps, true, true).await;
+                let steps = rng.below(200);
+                run_workload(&target, &mut rng, steps, true, true).await;
+                let cut = ahead(&source, &target, shard, &mut rng).await;
+                let at_cut = observe(&source, shard).await.unwrap();
+                // The shard keeps changing during the transfer.
+                let (steps, maintain) = (rng.below(120), rng.chance(0.5));
+                run_workload(&source, &mut rng, steps, maintain, seed % 3 > 0).await;
+                let later = observe(&source, shard).await.unwrap();
+                let staged = match send(&source, &target, shard, cut, &mut rng).await {
+                    Ok(staged) => staged,
+                    Err(JournalError::Unavailable { .. }) if maintain && seed % 3 > 0 => {
+                        return false;
+                    }
+                    Err(error) => panic!("seed {seed}: {error}"),
+                };
+                let other = ShardId(1 - shard.0);
+                let untouched = observe(&target, other).await.unwrap();
+                target.install(staged).await.unwrap();
+                let expected = at_cut.with_deletions_of(&later);
+                assert_eq!(observe(&target, shard).await.unwrap(), expected, "seed {seed}");
+                assert_eq!(observe(&target, other).await.unwrap(), untouched);
+                assert_eq!(target.applied(shard), Some(cut));
+                let target = reopen(target, &sim, "/data/target", seed % 2 == 0).await;
+                assert_eq!(
+                    observe(&target, shard).await.unwrap(),
+                    expected,
+                    "seed {seed}, reopened"
+                );
+                assert_eq!(observe(&target, other).await.unwrap(), untouched);
+                assert_eq!(target.applied(shard), Some(cut));
+                assert_eq!(target.membership(shard).as_deref(), Some(MEMBERS));
+                check_still_usable(target, &sim, &mut rng, shard).await;
+                true
+            });
+            runs += 1;
+            hidden += u32::from(!done);
+        }
+        assert!(hidden * 3 < runs, "{hidden} of {runs} cuts were too old");
+    }
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn entries_after_the_cut_are_kept() {
+        for seed in 0..10 {
+            for step in 1.. {
+                let completed = run_sim(seed, async |sim| {
+                    let mut rng = Rng::new(seed);
+                    let shard = ShardId(0);
+                    let target = open(&sim, "/data/target").await.unwrap();
+                    target.claim(shard).await.unwrap();
+                    run_workload(&target, &mut rng, 80, true, true).await;
+                    let cut = target.applied(shard).unwrap();
+                    // Append entries that are durable and acknowledged to a leader, but not yet
+                    // applied.
+                    let id = entities(shard)[0].clone();
+                    let mut seq = target.head(&id).await.unwrap().last_seq;
+                    for _ in 0..12 {
+                        let batch = batch(&mut rng, &id, cut.epoch, seq);
+                        seq = seq.plus(batch.events.len() as u64);
+                        target.append(&batch, 0).await.unwrap();
+                    }
+                    let last = target.last(shard);
+                    let mut image = target.image(shard, cut).await.unwrap();
+                    let mut receiver = target.intake(shard, cut).unwrap();
+                    while let Some(chunk) = image.next_chunk(4_000).unwrap() {
+                        receiver.take(&chunk).unwrap();
+                    }
+                    let staged = receiver.finish(MEMBERS.into()).unwrap();
+                    sim.disk().crash_at(step);
+                    let installed = target.install(staged).await;
+                    let completed = !sim.disk().is_down();
+                    assert!(installed.is_ok() || !completed, "{installed:?}");
+                    let target = if completed && seed % 2 == 0 {
+                        sim.disk().heal();
+                        target
+                    } else {
+                        drop(target);
+                        sim.disk().heal();
+                        sim.kill();
+                        sim.disk().crash_keeping(Keep::Random);
+                        open(&sim, "/data/target").await.unwrap()
+                    };
+                    assert_eq!(
+                        target.last(shard),
+                        last,
+                        "seed {seed}, step {step}: entries were lost"
+                    );
+                    target.apply_all(shard).await.unwrap();
+                    assert_eq!(target.head(&id).await.unwrap().last_seq, seq, "step {step}");
+                    let seen = observe(&target, shard).await.unwrap();
+                    let target = reopen(target, &sim, "/data/target", seed % 3 > 0).await;
+                    target.apply_all(shard).await.unwrap();
+                    assert_eq!(
+                        observe(&target, shard).await.unwrap(),
+                        seen,
+                        "seed {seed}, step {step}"
+                    );
+                    check_still_usable(target, &sim, &mut rng, shard).await;
+                    completed
+                });
+                if completed {
+                    break;
+                }
+            }
+        }
     }
 }
