@@ -91,7 +91,8 @@ async fn crash(cluster: &mut Cluster, client: &Client, load: &Load) -> Result<In
     Ok(invoices)
 }
 
-/// Starts an invoice for each account, with numbers that are drawn through this node.
+/// Starts an invoice for each account, with numbers that are drawn through this node. Returns while
+/// the payment provider is handling their charges.
 async fn start_invoices(cluster: &mut Cluster, node: u64, client: &Client) -> Result<Invoices> {
     let (mut invoices, mut starts) = (Vec::new(), Vec::new());
     for account in 0..ACCOUNTS {
@@ -104,6 +105,10 @@ async fn start_invoices(cluster: &mut Cluster, node: u64, client: &Client) -> Re
     }
     for is_new in client.ask_all(starts).await {
         ensure!(is_new?, "an invoice number was issued twice");
+    }
+    let has_all = |calls: String| invoices.iter().all(|it| calls.contains(&format!("{} ", it.0)));
+    while !fs::read_to_string(cluster.charges_file()).is_ok_and(has_all) {
+        sleep(Duration::from_millis(5)).await;
     }
     Ok(invoices)
 }
