@@ -262,7 +262,7 @@ def documented_root_items(crate: Crate) -> int:
 
 def check(metadata: Json, update: bool, quick: bool) -> list[str]:
     """Returns the broken and the unlisted facts. With `update`, lists the latter instead. With
-    `quick`, documents each crate only once, with all of its features."""
+    `quick`, accepts a fact that holds with all features, which saves most runs of rustdoc."""
     found = {library.name: library for library in libraries(metadata)}
     released = {name: listing.read(name) for name in found}
     problems = [
@@ -272,11 +272,11 @@ def check(metadata: Json, update: bool, quick: bool) -> list[str]:
     ]
 
     required = {
-        (name, fact): frozenset(library.features) if quick else required_features(library, gate)
+        (name, fact): required_features(library, gate)
         for name, library in found.items()
         for fact, gate in released[name].items()
     }
-    builds = {(name, features) for (name, _), features in required.items()}
+    builds = {(name, features) for (name, _), features in required.items() if not quick}
     builds |= {(name, frozenset(library.features)) for name, library in found.items()}
     if update:
         builds |= {(name, one) for name in found for one in gates(found[name]).values()}
@@ -292,8 +292,13 @@ def check(metadata: Json, update: bool, quick: bool) -> list[str]:
         for (name, features), crate in crates.items()
     }
     for (name, fact), features in required.items():
+        everything = facts[name, frozenset(found[name].features)]
+        if quick and holds(fact, everything):
+            continue
+        if (name, features) not in facts:
+            crate = Crate(found[name].document(features), workspace)
+            facts[name, features] = describe(crate, names) | describe_features(found[name])
         if not holds(fact, facts[name, features]):
-            everything = facts[name, frozenset(found[name].features)]
             problems.append(explain(fact, features, facts[name, features], everything))
 
     if update and not problems:
