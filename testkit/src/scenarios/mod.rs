@@ -24,7 +24,6 @@ mod deployment;
 pub mod everything;
 pub mod journal;
 mod macros;
-mod outside;
 mod planting;
 mod prelude;
 #[cfg(feature = "tools")]

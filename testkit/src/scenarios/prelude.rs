@@ -36,6 +36,7 @@ pub(crate) use tokio::{
 
 pub(crate) use super::macros::{commands, handler};
 pub(crate) use crate::simulator::{
+    client::connect_client,
     disk::{DiskFaults, SimDisk},
     env::{SIM_START, SimEnv, paused_runtime, run_sim},
     faults::{LOG, downtime_ms},

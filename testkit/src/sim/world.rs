@@ -12,7 +12,10 @@ use std::{
     time::Duration,
 };
 
-use duractor::{Node, NodeBuilder, cluster::Cluster};
+use duractor::{
+    Client, Node, NodeBuilder,
+    cluster::{Cluster, ClusterError},
+};
 use duractor_journal::{NodeId, Timestamp};
 use futures_util::{FutureExt, future::BoxFuture};
 use tokio::{
@@ -25,6 +28,7 @@ use tokio::{
 use super::archivers::Archivers;
 use super::{excerpt::untraced, fault::InjectedFault, logs, notes::Notes, subject::Subjects};
 use crate::simulator::{
+    client::connect_client,
     disk::{DiskFaults, SimDisk},
     env::SimEnv,
     lock::Lock,
@@ -35,7 +39,7 @@ use crate::simulator::{
 };
 
 /// A client with its type erased, so that its task is not compiled again for each test.
-type Client = Arc<dyn Fn(World, usize) -> BoxFuture<'static, ()> + Send + Sync>;
+type Caller = Arc<dyn Fn(World, usize) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// The violation reported if a task of the test panics.
 const PANICKED: &str = "a task of the test panicked";
@@ -334,6 +338,16 @@ impl World {
         self.inner.cluster(self.id(node))
     }
 
+    /// Connects a [`Client`] to the cluster over the simulated network. Like those sent to a
+    /// [`node`](Self::node), its commands are not covered by the final checks.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of [`Client::connect`], for example if every node is down.
+    pub async fn connect_client(&self) -> Result<Client, ClusterError> {
+        connect_client(&self.inner.machines, self.rng().next_u64()).await
+    }
+
     /// Returns whether a node can accept commands.
     #[must_use]
     pub fn is_up(&self, node: u32) -> bool {
@@ -380,7 +394,7 @@ impl World {
         self.spawn_clients(count, Arc::new(move |world, number| Box::pin(client(world, number))));
     }
 
-    fn spawn_clients(&self, count: usize, client: Client) {
+    fn spawn_clients(&self, count: usize, client: Caller) {
         self.inner.recorder.add("clients", count as u64);
         for number in 0..count {
             let (world, client) = (self.clone(), client.clone());

@@ -1,5 +1,6 @@
 //! The deterministic simulator: clock, entropy, disk, network and machines, all driven by one seed.
 
+pub(crate) mod client;
 pub mod disk;
 pub(crate) mod due;
 pub mod env;

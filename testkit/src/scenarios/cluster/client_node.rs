@@ -6,7 +6,7 @@ use super::{
     account::{Account, Apply, Look},
     world::World,
 };
-use crate::scenarios::{outside::connect_client, prelude::*};
+use crate::scenarios::prelude::*;
 
 /// Grace period beyond an ask's own timeout.
 const GRACE_PERIOD: Duration = Duration::from_secs(2);
@@ -14,8 +14,7 @@ const GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// Sends commands until the load phase ends.
 pub(crate) async fn run(world: Arc<World>) {
     let mut rng = world.fork_rng();
-    let machines = &world.machines;
-    let client = match connect_client(&machines.net, machines.addresses(), rng.next_u64()).await {
+    let client = match connect_client(&world.machines, rng.next_u64()).await {
         Ok(client) => client,
         Err(error) => {
             return world.violated(format!("V: the external client failed to connect: {error}"));

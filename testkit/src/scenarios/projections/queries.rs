@@ -7,7 +7,7 @@ use super::{
     entities::{Entity, Fact, Kind, Lists, query},
     world::World,
 };
-use crate::scenarios::{deployment::Deployment, outside::connect_client, prelude::*};
+use crate::scenarios::{deployment::Deployment, prelude::*};
 
 /// How long one stream is read under load, and at the end.
 const SIP_TIME: Duration = Duration::from_millis(150);
@@ -43,7 +43,7 @@ impl QueryReader {
         let world = self.world.clone();
         if !world.is_standalone() && self.rng.chance(0.5) {
             let (machines, seed) = (world.machines(), self.rng.next_u64());
-            self.client = connect_client(&machines.net, machines.addresses(), seed).await.ok();
+            self.client = connect_client(machines, seed).await.ok();
         }
         while !world.run.notes().is_ending {
             sleep(Duration::from_millis(1 + self.rng.below(300))).await;

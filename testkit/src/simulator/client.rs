@@ -1,13 +1,21 @@
 //! A client outside the cluster.
 
+use std::sync::Arc;
+
 use duractor::{
     Client,
     cluster::{ClientComponents, ClusterError, connect::Connect, discovery::Fixed},
     config::Loader,
 };
-use duractor_journal::Transport;
+use duractor_journal::{Member, Transport};
+use futures_util::future::BoxFuture;
 
-use crate::scenarios::prelude::*;
+use super::{
+    env::SimEnv,
+    lock::Lock,
+    machines::Machines,
+    network::{SimNetwork, Stop},
+};
 
 /// The client's links.
 struct ClientLinks {
@@ -29,15 +37,11 @@ impl Connect for ClientLinks {
     }
 }
 
-/// Connects a client to the cluster named `simulated`, whose nodes have these addresses.
-pub(super) async fn connect_client(
-    net: &Arc<SimNetwork>,
-    addresses: Vec<String>,
-    seed: u64,
-) -> Result<Client, ClusterError> {
+/// Connects a client to the cluster named `simulated` that runs on these machines.
+pub(crate) async fn connect_client(machines: &Machines, seed: u64) -> Result<Client, ClusterError> {
     let config = Loader::new().set("cluster.name", "simulated").load()?;
-    let connect = Arc::new(ClientLinks { net: net.clone(), me: Lock::default() });
-    let discovery = vec![Arc::new(Fixed(addresses)) as _];
+    let connect = Arc::new(ClientLinks { net: machines.net.clone(), me: Lock::default() });
+    let discovery = vec![Arc::new(Fixed(machines.addresses())) as _];
     let env = SimEnv::new(seed).env();
     Client::connect_with(ClientComponents { config, env, connect, discovery }).await
 }
