@@ -31,6 +31,130 @@ tests:
         exp_samples:
           - {labels: '{alertname="DuractorNoMetrics"}', value: 1}
 
+  # The tests of outages count the evaluations at which each critical alert fired, to detect gaps.
+  - name: The third of three nodes dies, and all return
+    interval: 1m
+    input_series:
+      - {series: 'up{job="duractor", instance="a"}', values: 1+0x9 0+0x49 1+0x9}
+      - {series: 'up{job="duractor", instance="b"}', values: 1 1 0+0x57 1+0x9}
+      - {series: 'up{job="duractor", instance="c"}', values: 1 1 0+0x57 1+0x9}
+      - {series: 'duractor_ready{job="duractor", instance="a"}', values: 1 1 0+0x7 stale _x49 0 1+0x8}
+      - {series: 'duractor_raft_voters{job="duractor", instance="a", shard="0"}', values: 3+0x9 stale}
+      - {series: 'duractor_raft_voters_down{job="duractor", instance="a", shard="0"}', values: 0 0 2+0x7 stale}
+    promql_expr_test:
+      - expr: &critical max by (alertname, job) (count_over_time(ALERTS{alertstate="firing", severity="critical"}[1d]))
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="DuractorClusterDown", job="duractor"}', value: 14}
+          - {labels: '{alertname="DuractorQuorumLost", job="duractor"}', value: 14}
+      - expr: *critical
+        eval_time: 59m
+        exp_samples:
+          - {labels: '{alertname="DuractorClusterDown", job="duractor"}', value: 114}
+          - {labels: '{alertname="DuractorQuorumLost", job="duractor"}', value: 15}
+
+  - name: All nodes run without a quorum, without their database, or as they start
+    interval: 1m
+    input_series:
+      - {series: 'up{job="duractor", instance="a"}', values: 1+0x20}
+      - {series: 'up{job="duractor", instance="b"}', values: 1+0x20}
+      - {series: 'duractor_ready{job="duractor", instance="a"}', values: 1 1 0+0x9 1+0x8}
+      - {series: 'duractor_ready{job="duractor", instance="b"}', values: 1 1 0+0x9 1+0x8}
+    promql_expr_test:
+      - expr: *critical
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="DuractorClusterDown", job="duractor"}', value: 19}
+
+  - name: All nodes have failed, and report to the application's own recorder
+    interval: 1m
+    input_series:
+      - {series: 'up{job="duractor", instance="a"}', values: 1+0x20}
+      - {series: 'up{job="duractor", instance="b"}', values: 1+0x20}
+      - {series: 'duractor_node_failed{job="duractor", instance="a"}', values: 0 0 1+0x18}
+      - {series: 'duractor_node_failed{job="duractor", instance="b"}', values: 0 0 1+0x18}
+    promql_expr_test:
+      - expr: *critical
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="DuractorClusterDown", job="duractor"}', value: 36}
+          - {labels: '{alertname="DuractorNodeFailed", job="duractor"}', value: 37}
+
+  - name: A standalone node dies, and then crashes at each start
+    interval: 1m
+    input_series:
+      - {series: 'up{job="duractor", instance="a"}', values: 1 1 0+0x9 1 0 1 0 1 0 1 0 1}
+      - {series: 'duractor_ready{job="duractor", instance="a"}', values: 1 1 stale _x9 0 stale 0 stale 0 stale 0 stale 0}
+    promql_expr_test:
+      - expr: *critical
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="DuractorClusterDown", job="duractor"}', value: 36}
+
+  - name: All targets vanish from service discovery
+    interval: 1m
+    input_series:
+      - {series: 'up{job="duractor", instance="a"}', values: 1 1 stale}
+      - {series: 'up{job="duractor", instance="b"}', values: 1 1 stale}
+    promql_expr_test:
+      - expr: *critical
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="DuractorClusterDown", job="duractor"}', value: 36}
+          - {labels: '{alertname="DuractorNoMetrics"}', value: 27}
+
+  - name: Of three clusters, one dies and one vanishes
+    interval: 1m
+    input_series:
+      - {series: 'up{job="duractor", instance="a"}', values: 1+0x180}
+      - {series: 'duractor_ready{job="duractor", instance="a"}', values: 1+0x180}
+      - {series: 'up{job="duractor-dead", instance="b"}', values: 1 1 0+0x178}
+      - {series: 'up{job="duractor-gone", instance="c"}', values: 1 1 stale}
+    promql_expr_test:
+      - expr: *critical
+        eval_time: 3h
+        exp_samples:
+          - {labels: '{alertname="DuractorClusterDown", job="duractor-dead"}', value: 356}
+          - {labels: '{alertname="DuractorClusterDown", job="duractor-gone"}', value: 356}
+
+  - name: The third replica of a shard dies while other nodes serve
+    interval: 1m
+    input_series:
+      - {series: 'up{job="duractor", instance="a"}', values: 1+0x20}
+      - {series: 'duractor_raft_shards{job="duractor", instance="a"}', values: 2+0x20}
+      - {series: 'duractor_raft_leaderless{job="duractor", instance="a", shard="0"}', values: 0+0x14 stale}
+      - {series: 'duractor_raft_leaderless{job="duractor", instance="b", shard="1"}', values: 0 0 1+0x7 stale}
+    promql_expr_test:
+      - expr: *critical
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="DuractorShardWithoutLeader", job="duractor"}', value: 36}
+
+  - name: A rolling restart and the removal of a node are not outages
+    interval: 1m
+    input_series:
+      - {series: 'up{job="duractor", instance="a"}', values: 1 0 1+0x18}
+      - {series: 'duractor_ready{job="duractor", instance="a"}', values: 1 stale 0 1+0x17}
+      - {series: 'up{job="duractor", instance="b"}', values: 1 1 1 0 1+0x16}
+      - {series: 'duractor_ready{job="duractor", instance="b"}', values: 1 1 1 stale 0 1+0x15}
+      - {series: 'up{job="duractor", instance="c"}', values: 1+0x4 stale 1 1 0 0 stale}
+      - {series: 'duractor_ready{job="duractor", instance="c"}', values: 1+0x4 stale 0 1 stale}
+      - {series: 'duractor_raft_shards{job="duractor", instance="a"}', values: 1 stale _ 1+0x17}
+      - {series: 'duractor_raft_leaderless{job="duractor", instance="a", shard="0"}', values: 0 stale _ 0+0x17}
+    promql_expr_test:
+      - expr: *critical
+        eval_time: 20m
+        exp_samples: []
+
+  - name: A quick restart of a standalone node is not an outage
+    interval: 30s
+    input_series:
+      - {series: 'up{job="duractor", instance="a"}', values: 1 1 0 1+0x20}
+    promql_expr_test:
+      - expr: *critical
+        eval_time: 10m
+        exp_samples: []
+
   - name: A disk hangs while every node is reachable
     interval: 1m
     input_series:
@@ -117,6 +241,8 @@ tests:
     interval: 1m
     input_series:
       - series: 'up{job="duractor", instance="a"}'
+        values: 1+0x20
+      - series: 'up{job="duractor", instance="b"}'
         values: 1+0x20
       - series: 'duractor_node_failed{job="duractor", instance="a"}'
         values: 1+0x20

@@ -22,6 +22,21 @@ groups:
           summary: "Prometheus has no Duractor targets."
           runbook_url: docs/operating/runbooks.md#duractornometrics
 
+      - alert: DuractorClusterDown
+        # Dead nodes report nothing, so this begins with the jobs that exist. A job whose targets have
+        # all vanished from service discovery is remembered for a week.
+        expr: |
+          count by (job) (last_over_time(up{job=~"duractor.*"}[7d]))
+          unless on (job) (
+            up{job=~"duractor.*"} == 1
+            unless on (job, instance) (duractor_ready == 0 or duractor_node_failed == 1)
+          )
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "No node of {{ $labels.job }} is running and ready."
+          runbook_url: docs/operating/runbooks.md#duractorclusterdown
+
       - alert: DuractorNodeFailed
         expr: duractor_node_failed == 1
         labels: {severity: critical}
@@ -79,7 +94,12 @@ groups:
           runbook_url: docs/operating/runbooks.md#duractorquorumlost
 
       - alert: DuractorShardWithoutLeader
-        expr: count by (job) (min by (job, shard) (duractor_raft_leaderless) == 1)
+        # A shard whose replicas are all down has no series, so this subtracts those with a leader. The
+        # second term covers clusters in which none has one, and releases without duractor_raft_shards.
+        expr: |
+          max by (job) (duractor_raft_shards) - count by (job) (min by (job, shard) (duractor_raft_leaderless) == 0) > 0
+          or count by (job) (min by (job, shard) (duractor_raft_leaderless) == 1)
+          or (max by (job) (duractor_raft_shards) unless on (job) duractor_raft_leaderless)
         for: 30s
         labels: {severity: critical}
         annotations:

@@ -149,4 +149,6 @@ async fn killing_two_of_three_nodes_fires_the_alerts() {
         let name = format!("Duractor{alert}");
         eventually(&name, async || prometheus.firing().await?.take(&name)).await;
     }
+    cluster.processes[0].kill().await.unwrap();
+    prometheus.expect(r#"sum(up) == 0 and on () ALERTS{alertname="DuractorClusterDown"}"#).await;
 }
