@@ -87,17 +87,26 @@ impl Site {
         number: u32,
         restorer: Option<Arc<dyn Restorer>>,
     ) -> Node {
+        let cluster = self.join(number, restorer).await.unwrap();
+        let builder = Node::builder(self.dir.path()).cluster(&cluster);
+        let node = builder.register(Counter).register(Compact).start().await.unwrap();
+        eventually("the node is ready", async || node.readiness().ok()).await;
+        node
+    }
+
+    /// Starts a member without its entities.
+    pub(crate) async fn join(
+        &self,
+        number: u32,
+        restorer: Option<Arc<dyn Restorer>>,
+    ) -> Result<Cluster, ClusterError> {
         let mut config = self.config.clone();
         (config.node.number, config.node.data_dir) = (number, self.dir.path().into());
         (config.cluster.shards, config.journal.lease_ms, config.timing.settle_ms) =
             (SHARDS, 3000, 100);
         let link = Arc::new(Link(self.network.clone(), format!("node{number}:1")));
         let parts = ClusterComponents::new(config, self.env.clone(), link);
-        let cluster = Cluster::start_or_restore(parts, false, restorer).await.unwrap();
-        let builder = Node::builder(self.dir.path()).cluster(&cluster);
-        let node = builder.register(Counter).register(Compact).start().await.unwrap();
-        eventually("the node is ready", async || node.readiness().ok()).await;
-        node
+        Cluster::start_or_restore(parts, false, restorer).await
     }
 
     pub(crate) async fn start_three(&self) -> Vec<Node> {

@@ -45,7 +45,8 @@ async fn data_outlives_all_nodes() {
         node.cluster().unwrap().remove(NodeId(number), false, "a test").await.unwrap();
     }
     stop(&node).await;
-    assert_eq!(site.dir.path().read_dir().unwrap().count(), 0);
+    let files = site.dir.path().read_dir().unwrap().map(|it| it.unwrap().file_name());
+    assert_eq!(Vec::from_iter(files), ["database"]);
 }
 
 #[tokio::test]
