@@ -185,6 +185,7 @@ fn journal(out: &mut Collected, shared: &NodeContext, cluster: Option<&ClusterSt
     out.gauge(names::LOG_BYTES, stats.log_bytes);
     out.histogram(names::COMMIT_DURATION, stats.commits);
     out.histogram(names::FSYNC_DURATION, stats.fsyncs);
+    out.gauge(names::SHARDS, shared.journal.shards());
     for stats in &stats.replicas {
         out.with("shard", stats.shard.0, |out| replica(out, stats, cluster));
     }

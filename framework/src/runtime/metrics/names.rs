@@ -106,6 +106,7 @@ names! {
     CERTIFICATE_EXPIRY = "duractor_certificate_expiry_timestamp_seconds":
         "When the certificate in use, or that of its CA, expires.";
 
+    SHARDS = "duractor_raft_shards": "Shards of the whole cluster.";
     STATE = "duractor_raft_state": "1 for the replica's Raft role, and 0 for the other roles.";
     LEADERLESS = "duractor_raft_leaderless": "1 if the replica knows of no leader.";
     TERM = "duractor_raft_term": "The replica's Raft term.";
