@@ -110,7 +110,10 @@ impl Cluster {
     /// cluster if there is one; otherwise nodes 1 to N form one once all of them are running. Drop
     /// the future to stop waiting.
     ///
-    /// With `journal.url`, the node finds its cluster in the database, or creates it there.
+    /// With `journal.url`, the node finds its cluster in the database, or creates it there. Its
+    /// directory then fails with [`ClusterError::WrongIdentity`] if the URL is missing. It also
+    /// does if the schema is empty or has another cluster, unless a backup has been restored there
+    /// since or `site.follow` is set.
     ///
     /// A [restored](crate::restore) directory forms a new cluster, and must be node 1's.
     ///

@@ -11,6 +11,7 @@ use tokio::time::sleep;
 
 use super::{
     data_dir::{
+        database,
         identity::{Identity, Stage},
         restored::Contents,
         set_aside,
@@ -87,8 +88,9 @@ impl ClusterComponents {
         restorer: Option<&dyn Restorer>,
     ) -> Result<Identity, ClusterError> {
         self.config.check()?;
-        self.blocking(set_aside::finish).await?;
         let dir = &self.config.node.data_dir;
+        database::expect_unused(dir, &self.env).await?;
+        self.blocking(set_aside::finish).await?;
         let expect = self.config.bootstrap_expect;
         let stored = self.read_identity().await?;
         if stored.is_none() {

@@ -1,18 +1,24 @@
-//! Node startup on shared storage, which needs no data directory.
+//! Node startup on shared storage, which needs no persistent data directory.
 
 use std::sync::Arc;
 
 use duractor_journal::{JournalError, Member};
 
 use super::{
-    controller::state_store::StateStore,
-    data_dir::identity::{Identity, Stage, first_file},
+    controller::{lineage_store, mirror::SystemStreams, state_store::StateStore},
+    data_dir::{
+        database::UsedDatabase,
+        identity::{Identity, Stage, first_file},
+    },
     model::{error::ClusterError, state::Phase},
     protocol::{leased_groups::LeasedGroups, peer_filter::PeerFilter},
     restoring::Restorer,
     start::{ClusterComponents, Opened},
 };
-use crate::{config::backend::SharedStorage, support::task::or_clean_up};
+use crate::{
+    config::backend::{SharedStorage, StorageContents},
+    support::task::or_clean_up,
+};
 
 impl ClusterComponents {
     /// Opens the database of `journal.url`, and registers this node in it.
@@ -38,6 +44,16 @@ impl ClusterComponents {
         if let Some(restorer) = restorer {
             self.restore_database_if_empty(backend, restorer).await?;
         }
+        let used = self.blocking(|disk, dir| Ok(UsedDatabase::read(disk, dir))).await?;
+        // A standby is rebuilt in an empty database, and accepts no writes there.
+        let expected = used.filter(|_| self.config.site.follow.is_empty());
+        // Opening would create a cluster. If the backend cannot tell, the next check is enough.
+        if let Some(expected) = expected
+            && let Ok(StorageContents::Nothing) =
+                backend.contents(settings.clone(), self.env.clone()).await
+        {
+            expected.check(None, &self.config.node.data_dir)?;
+        }
         let storage = backend.open(settings, self.env.clone()).await?;
         let close = || {
             let (storage, connect) = (storage.clone(), self.connect.clone());
@@ -47,11 +63,36 @@ impl ClusterComponents {
                 connect.disconnect().await;
             }
         };
-        let opened = or_clean_up(self.register(storage.clone()), close()).await;
+        let enter = async {
+            self.record_database(&storage, expected).await?;
+            self.register(storage.clone()).await
+        };
+        let opened = or_clean_up(enter, close()).await;
         if opened.is_err() {
             close().await;
         }
         opened
+    }
+
+    /// Checks that the database is the expected one, and ties the data directory to it.
+    async fn record_database(
+        &self,
+        storage: &SharedStorage,
+        expected: Option<UsedDatabase>,
+    ) -> Result<(), ClusterError> {
+        let state = lineage_store::read(SystemStreams::of_replica(&*storage.journal)).await?;
+        let found = UsedDatabase::new(storage.cluster_id, state.lineage.number());
+        if let Some(expected) = expected {
+            expected.check(Some(found), &self.config.node.data_dir)?;
+        }
+        // Not fatal, because such a node needs no writable disk.
+        if expected != Some(found)
+            && let Err(error) = self.blocking(move |disk, dir| found.write(disk, dir)).await
+        {
+            tracing::warn!(%error, "cannot record that the data directory is used with a \
+                                    database; a start without journal.url will not be refused");
+        }
+        Ok(())
     }
 
     async fn register(&self, storage: SharedStorage) -> Result<Opened, ClusterError> {

@@ -49,6 +49,7 @@ impl Resolved {
             }
         }
         resolved.check_variables(sources);
+        resolved.check_journal_url(sources);
         resolved
     }
 
@@ -129,6 +130,25 @@ impl Resolved {
             ));
         }
         Ok(found)
+    }
+
+    /// Warns of a URL that is given but blank. Templates also select the embedded journal in that
+    /// way, so it is no error.
+    fn check_journal_url(&mut self, sources: &Sources) {
+        const KEY: &str = "journal.url";
+        const VARIABLE: &str = "DURACTOR_JOURNAL_URL";
+        let is_blank = self.values.get(KEY).and_then(Value::as_str) == Some("");
+        let origin = match self.origins.get(KEY).filter(|_| is_blank) {
+            Some(origin) if origin != DEFAULT => origin.clone(),
+            Some(_) if sources.variables.contains_key(VARIABLE) => {
+                format!("the variable {VARIABLE}")
+            }
+            _ => return,
+        };
+        let what = "this is blank, so the node uses the embedded journal; if it should use a \
+                    database, its secret is missing. To make that an error, write \"${NAME}\" in \
+                    the configuration file";
+        self.warnings.push(Problem::new(KEY, &origin, what));
     }
 
     fn check_variables(&mut self, sources: &Sources) {

@@ -22,6 +22,7 @@ use super::{
 use crate::{
     cluster::{
         Cluster,
+        data_dir::database,
         restoring::{Restorer, restore_if_empty},
     },
     config::{Config, TenantsSection},
@@ -292,6 +293,7 @@ impl NodeBuilder {
         self.services.0.iter_mut().try_for_each(|service| service.check(&self.declared))?;
         let Some(mut cluster_setup) = self.cluster_setup.take() else {
             if self.journal.is_none() {
+                database::expect_unused(&self.dir, &self.env).await?;
                 let restored = restore_if_empty(&self.dir, &self.env, self.restorer.as_deref());
                 self.shards = restored.await?.or(self.shards);
             }

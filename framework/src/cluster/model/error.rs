@@ -291,7 +291,7 @@ pub enum ClusterError {
         /// The data directory.
         dir: PathBuf,
     },
-    /// The data directory belongs to another node or another cluster.
+    /// The data directory belongs to another node, cluster or journal.
     #[error("cannot use the data directory {}: {reason}", .dir.display())]
     WrongIdentity {
         /// The data directory.
