@@ -8,7 +8,7 @@ use axum::{
     body::{Body, Bytes},
     http::{HeaderValue, Method, Request, StatusCode, Uri, header},
 };
-use duractor::{Node, NodeEvents, config::AdminSection};
+use duractor::{Node, NodeEventKind as Kind, NodeEvents, Timestamp, config::AdminSection};
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -26,6 +26,9 @@ const MIN_BACKOFF: Duration = Duration::from_millis(500);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
 /// The age at which an event is no longer retried.
 const MAX_AGE: Duration = Duration::from_secs(15 * 60);
+/// The first delay before the state is repeated in place of a dropped event. It doubles up to
+/// [`MAX_AGE`], because a webhook may reject some events for ever.
+const MIN_REPEAT_DELAY: Duration = Duration::from_secs(1);
 /// How often to check whether a reload has set or cleared the URL.
 const SETTINGS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -109,10 +112,11 @@ pub(crate) fn start(context: Shared, node: Node) {
         move || current(&context).map(|_| node.events_in_group(GROUP))
     };
     let mut events = subscribe();
+    let posting = node.clone();
     let run = async move {
         loop {
             if let Some(events) = events {
-                forward(&context, events).await;
+                forward(&context, &posting, events).await;
             }
             sleep(SETTINGS_INTERVAL).await;
             events = subscribe();
@@ -128,34 +132,54 @@ pub(crate) fn start(context: Shared, node: Node) {
 }
 
 /// Posts events in order, until they end or the URL is cleared.
-async fn forward(context: &Shared, mut events: NodeEvents) {
+async fn forward(context: &Shared, node: &Node, mut events: NodeEvents) {
     let client = match client(&ClientTls::default()) {
         Ok(client) => client,
         Err(error) => return tracing::error!(%error, "cannot create the webhook's client"),
     };
+    let (mut repeat_at, mut delay) = (None::<Timestamp>, MIN_REPEAT_DELAY);
     while current(context).is_some() {
         match timeout(SETTINGS_INTERVAL, events.recv()).await {
-            Ok(Some(event)) => deliver(context, &client, &event).await,
+            Ok(Some(event)) => {
+                let is_accepted = deliver(context, &client, &event).await;
+                let leaves_stale_state = match event.kind {
+                    Kind::Missed { .. } => true,
+                    Kind::LeaderChanged { .. } | Kind::EntityQuarantined { .. } => false,
+                    _ => !is_accepted,
+                };
+                if leaves_stale_state && repeat_at.is_none() {
+                    repeat_at = Some(event.at.plus(delay));
+                    delay = (delay * 2).min(MAX_AGE);
+                }
+            }
             Ok(None) => return,
-            Err(_) => {}
+            // No event is waiting. The group repeats the state when it gets a new subscriber.
+            Err(_) => {
+                if repeat_at.take_if(|at| *at <= context.env.clock.now()).is_some() {
+                    events = node.events_in_group(GROUP);
+                }
+            }
         }
     }
 }
 
-async fn deliver(context: &Shared, client: &Client, event: &duractor::NodeEvent) {
+/// Posts an event, with retries. Returns whether the webhook accepted it.
+async fn deliver(context: &Shared, client: &Client, event: &duractor::NodeEvent) -> bool {
     let json = NodeEvent::of(event, &context.policy().config.cluster.name);
     let body = Bytes::from(serde_json::to_vec(&json).unwrap_or_default());
     let mut backoff = MIN_BACKOFF;
     while let Some(webhook) = current(context) {
         let Err(Failure { reason, retry_after }) = webhook.post(client, body.clone()).await else {
-            return;
+            return true;
         };
         let is_recent = context.env.clock.now() < event.at.plus(MAX_AGE);
         let Some(least) = retry_after.filter(|_| is_recent) else {
-            return tracing::error!(%event, reason, "cannot post to the webhook; event dropped");
+            tracing::error!(%event, reason, "cannot post to the webhook; event dropped");
+            return false;
         };
         tracing::warn!(%event, reason, "cannot post to the webhook; retrying");
         sleep(backoff.max(least).min(MAX_BACKOFF)).await;
         backoff = (backoff * 2).min(MAX_BACKOFF);
     }
+    false
 }

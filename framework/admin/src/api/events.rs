@@ -38,7 +38,7 @@ pub struct NodeEvent {
     /// For `health-changed`: the new health.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<Health>,
-    /// For `health-changed`: the previous health.
+    /// For `health-changed`: the previous health. It equals `health` if the state is only repeated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous_health: Option<Health>,
     /// For `entity-quarantined`: the entity's kind.

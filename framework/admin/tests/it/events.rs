@@ -155,6 +155,21 @@ async fn webhook_retries_server_errors_but_not_rejections() {
     served.node.shutdown().await;
 }
 
+/// Cause: nothing replaced an event that the webhook had rejected, for example while it was being
+/// deployed. Consequence: its last event about the subject stayed false. Fix: the state is
+/// repeated.
+#[tokio::test]
+async fn webhook_learns_the_state_after_it_rejected_an_event() {
+    let (url, mut requests) = webhook(&[404]).await;
+    let (served, journal) = in_memory(&[("admin.webhook_url", &url)]).await;
+    journal.set_full(true);
+    for _ in 0..2 {
+        while timeout(PATIENCE, requests.recv()).await.unwrap().unwrap().1["type"] != "disk-full" {}
+    }
+    journal.set_full(false);
+    served.node.shutdown().await;
+}
+
 #[tokio::test]
 async fn invalid_webhook_url_is_rejected_without_being_shown() {
     for url in ["127.0.0.1/hidden", "ftp://127.0.0.1/hidden", "http://me:hidden@127.0.0.1/"] {

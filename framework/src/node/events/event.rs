@@ -37,11 +37,11 @@ pub enum NodeEventKind {
     NodeDown,
     /// The node has joined, or is reachable again.
     NodeUp,
-    /// The cluster's health has changed.
+    /// The cluster's health has changed, or is [repeated](crate::Node::events_in_group).
     HealthChanged {
         /// The new health.
         health: ClusterHealth,
-        /// The previous health.
+        /// The previous health. In a repetition, it equals `health`.
         previous: ClusterHealth,
     },
     /// The node has quarantined an entity. The reason is left out, because it can quote a payload.
@@ -94,6 +94,9 @@ impl fmt::Display for NodeEvent {
             K::LeaderChanged { shard, .. } => write!(f, "node {node} leads shard {}", shard.0),
             K::NodeDown => write!(f, "node {node} is down, or unreachable from node {observer}"),
             K::NodeUp => write!(f, "node {node} is up"),
+            K::HealthChanged { health, previous } if health == previous => {
+                write!(f, "the cluster is {health}")
+            }
             K::HealthChanged { health, previous } => {
                 write!(f, "the cluster is {health}; it was {previous}")
             }
@@ -101,7 +104,7 @@ impl fmt::Display for NodeEvent {
                 write!(f, "node {node} quarantined {:?}", entity.to_string())
             }
             K::DiskFull => write!(f, "the disk of node {node} is full"),
-            K::DiskRecovered => write!(f, "the disk of node {node} has space again"),
+            K::DiskRecovered => write!(f, "the disk of node {node} has space"),
             K::Missed { count: Some(count) } => write!(f, "events were missed: {count}"),
             K::Missed { count: None } => f.write_str("events may have been missed"),
         }

@@ -29,17 +29,22 @@ pub(super) struct Feed {
 
 #[derive(Default)]
 struct State {
-    /// Each event, with the groups that receive it on this node.
-    events: Ring<(NodeEvent, BTreeSet<String>), CAPACITY>,
+    /// Each event, the groups that receive it on this node, and whether only they do.
+    events: Ring<(NodeEvent, BTreeSet<String>, bool), CAPACITY>,
     subscribers: BTreeMap<u64, Subscriber>,
     last_subscriber: u64,
     closed: bool,
 }
 
+#[derive(Default)]
 struct Subscriber {
     /// The group, and when the subscriber joined it.
     group: Option<(String, Timestamp)>,
     waker: Option<Waker>,
+    /// The number of events that the subscriber has received.
+    received: u64,
+    /// That number when the subscriber last asked for an event.
+    handled: u64,
 }
 
 impl Feed {
@@ -54,9 +59,9 @@ impl Feed {
     pub(super) fn publish(&self, changes: Vec<Change>) {
         let at = self.clock.now();
         let mut state = lock(&self.state);
-        for Change { node, kind, groups } in changes {
+        for Change { node, kind, groups, is_repetition } in changes {
             let id = self.id(state.events.last() + 1);
-            state.events.push((NodeEvent { id, at, node, kind }, groups));
+            state.events.push((NodeEvent { id, at, node, kind }, groups, is_repetition));
         }
         wake_all(state);
     }
@@ -75,6 +80,17 @@ impl Feed {
         newest_first.map(|(group, since)| (group, since.0)).collect()
     }
 
+    /// Returns how many events the subscribers of each group have handled.
+    pub(super) fn handled(&self) -> BTreeMap<String, u64> {
+        let mut all = BTreeMap::new();
+        for subscriber in lock(&self.state).subscribers.values() {
+            if let (Some((group, _)), 1..) = (&subscriber.group, subscriber.handled) {
+                *all.entry(group.clone()).or_default() += subscriber.handled;
+            }
+        }
+        all
+    }
+
     pub(super) fn subscribe(
         self: &Arc<Self>,
         after: Option<NodeEventId>,
@@ -86,7 +102,7 @@ impl Feed {
         let key = state.last_subscriber;
         let last = state.events.last();
         let group = group.map(|group| (group.to_owned(), now));
-        state.subscribers.insert(key, Subscriber { group, waker: None });
+        state.subscribers.insert(key, Subscriber { group, ..Subscriber::default() });
         let known = after.filter(|id| *id == self.id(id.number) && id.number <= last);
         let has_gap = after.is_some() && known.is_none();
         NodeEvents { feed: self.clone(), key, read: known.map_or(last, |id| id.number), has_gap }
@@ -146,14 +162,16 @@ impl Stream for NodeEvents {
         let mut state = lock(&this.feed.state);
         let State { events, subscribers, closed, .. } = &mut *state;
         let Some(subscriber) = subscribers.get_mut(&this.key) else { return Poll::Ready(None) };
+        subscriber.handled = subscriber.received;
         let (dropped, unread) = events.after(this.read);
         if dropped > 0 {
             this.read += dropped;
             return Poll::Ready(Some(this.missed(Some(dropped))));
         }
-        for (event, groups) in unread {
+        for (event, groups, is_repetition) in unread {
             this.read += 1;
-            if subscriber.group.as_ref().is_none_or(|(group, _)| groups.contains(group)) {
+            if subscriber.group.as_ref().map_or(!is_repetition, |it| groups.contains(&it.0)) {
+                subscriber.received += 1;
                 return Poll::Ready(Some(event.clone()));
             }
         }
@@ -177,8 +195,7 @@ mod tests {
     use super::*;
 
     fn publish(feed: &Feed, count: usize) {
-        let change =
-            |_| Change { node: NodeId(2), kind: NodeEventKind::NodeUp, groups: BTreeSet::new() };
+        let change = |_| Change::new(NodeId(2), NodeEventKind::NodeUp, BTreeSet::new());
         feed.publish((0..count).map(change).collect());
     }
 

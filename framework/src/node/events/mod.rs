@@ -3,6 +3,7 @@
 //! A node with a subscriber polls every member for a small report, and turns the differences
 //! between rounds into events. Nothing is stored, and no quorum is needed.
 
+mod doubts;
 mod event;
 mod feed;
 mod observer;
@@ -20,11 +21,12 @@ impl Node {
     /// and health, quarantines, and full disks. This works without a quorum, and on a standalone
     /// node.
     ///
-    /// The node keeps the last 1,024 events in memory and never waits for a subscriber. One that
-    /// falls further behind receives [`NodeEventKind::Missed`] and continues.
+    /// The node keeps the last 1,024 events and 256 quarantines in memory, and never waits for a
+    /// subscriber. One that falls further behind receives [`NodeEventKind::Missed`] and continues.
     ///
     /// From the first subscription until it shuts down, the node polls every member twice a second.
-    /// A change that is undone between two polls causes no event.
+    /// A change that is undone between two polls causes no event, and a change of health must last
+    /// for two polls.
     ///
     /// # Examples
     ///
@@ -56,8 +58,15 @@ impl Node {
     /// `group`, normally only one receives each event. Use it to send notifications.
     ///
     /// The reachable node that has subscribed the longest receives the events, so each side of a
-    /// partition has one. When that node fails, events from its last half second can be lost. Names
+    /// partition has one. When that node fails, the events that it has not handled are lost. Names
     /// that start with `duractor.` are reserved.
+    ///
+    /// Events of different nodes can reach a common recipient out of order, so the group's node
+    /// repeats the state about five seconds after a node has subscribed, gone down or returned, or
+    /// another node has handled an event. The last event about the health, and about each node's
+    /// reachability and disk, therefore ends up true. An event counts as handled when its
+    /// subscriber asks for the next one. If you miss an event or fail to pass it on, replace the
+    /// subscription to get a repetition.
     pub fn events_in_group(&self, group: &str) -> NodeEvents {
         self.events.subscribe(None, Some(group))
     }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use duractor_journal::{NodeId, ShardId, Term};
 
 use super::{
+    doubts::{Doubts, Subject},
     event::{ClusterHealth, NodeEventKind as Kind},
     report::{Cursor, Replica, Report},
 };
@@ -24,6 +25,14 @@ pub(super) struct Change {
     pub(super) kind: Kind,
     /// The groups whose subscribers on this node receive it.
     pub(super) groups: BTreeSet<String>,
+    /// Whether it only repeats the state, which subscribers outside those groups do not need.
+    pub(super) is_repetition: bool,
+}
+
+impl Change {
+    pub(super) fn new(node: NodeId, kind: Kind, groups: BTreeSet<String>) -> Self {
+        Self { node, kind, groups, is_repetition: false }
+    }
 }
 
 /// What a node has observed so far.
@@ -34,11 +43,14 @@ pub(super) struct Observer {
     down: BTreeMap<NodeId, BTreeSet<String>>,
     /// Each shard's last known leader, and its term.
     leaders: BTreeMap<ShardId, (Term, Option<NodeId>)>,
-    full_disks: BTreeSet<NodeId>,
+    /// The disks that have been full, and whether each still is.
+    full_disks: BTreeMap<NodeId, bool>,
     cursors: BTreeMap<NodeId, Cursor>,
     health: ClusterHealth,
     /// Whether the previous round found another health than `health`.
     health_differed: bool,
+    /// The doubts in each group that this node leads.
+    doubts: BTreeMap<String, Doubts>,
 }
 
 impl Round {
@@ -94,10 +106,11 @@ impl Observer {
             up: own.up(),
             down: BTreeMap::new(),
             leaders: leaders.collect(),
-            full_disks: BTreeSet::new(),
+            full_disks: BTreeMap::new(),
             cursors: BTreeMap::new(),
             health: own.health(0),
             health_differed: false,
+            doubts: BTreeMap::new(),
         }
     }
 
@@ -110,7 +123,7 @@ impl Observer {
     pub(super) fn observe(&mut self, round: &Round, shards: usize) -> Vec<Change> {
         let groups = round.groups_led_by(self.me);
         let mut changes = self.reachability(round, &groups);
-        let mut add = |node, kind| changes.push(Change { node, kind, groups: groups.clone() });
+        let mut add = |node, kind| changes.push(Change::new(node, kind, groups.clone()));
         for (shard, &Replica { term, leader, .. }) in round.shards() {
             let known = self.leaders.entry(shard).or_insert((term, leader));
             if let Some(node) = leader.filter(|_| term >= known.0) {
@@ -121,10 +134,9 @@ impl Observer {
             }
         }
         for (&node, report) in &round.reports {
-            if report.disk_full && self.full_disks.insert(node) {
-                add(node, Kind::DiskFull);
-            } else if !report.disk_full && self.full_disks.remove(&node) {
-                add(node, Kind::DiskRecovered);
+            if report.disk_full != self.full_disks.get(&node).is_some_and(|is_full| *is_full) {
+                self.full_disks.insert(node, report.disk_full);
+                add(node, disk_state(report));
             }
             if report.missed > 0 {
                 add(self.me, Kind::Missed { count: Some(report.missed) });
@@ -143,7 +155,72 @@ impl Observer {
         }
         self.health_differed = health != self.health;
         self.cursors.retain(|node, _| round.members.contains_key(node));
-        self.full_disks.retain(|node| round.members.contains_key(node));
+        self.full_disks.retain(|node, _| round.members.contains_key(node));
+        let mut previous = std::mem::take(&mut self.doubts);
+        for group in groups {
+            let mut doubts = previous.remove(&group).unwrap_or_default();
+            self.raise(&mut doubts, &group, round, &changes);
+            changes.iter().for_each(|change| doubts.record(change.node, &change.kind));
+            if let Some(subjects) = doubts.end_round() {
+                changes.extend(self.repeat(subjects, &group, round));
+            }
+            self.doubts.insert(group, doubts);
+        }
+        changes
+    }
+
+    /// Raises the doubts that follow from a round and its changes.
+    fn raise(&self, doubts: &mut Doubts, group: &str, round: &Round, changes: &[Change]) {
+        for change in changes {
+            match change.kind {
+                // If that node is only cut off, it reports the others as down.
+                Kind::NodeDown => doubts.raise(self.up.iter().copied().map(Subject::Reachability)),
+                Kind::NodeUp | Kind::HealthChanged { previous: ClusterHealth::Unavailable, .. } => {
+                    doubts.raise([]);
+                }
+                _ => {}
+            }
+        }
+        let members = || round.members.keys().copied();
+        let mut is_stirred = doubts.forget_removed(&round.members);
+        for (&node, report) in &round.reports {
+            let Some(&since) = report.groups.get(group) else { continue };
+            // This node's own events are in order. Its mark is new when it takes the group over.
+            let is_me = node == self.me;
+            let handled = report.handled.get(group).filter(|_| !is_me).copied().unwrap_or(0);
+            if doubts.update(node, (since, handled)) {
+                is_stirred = true;
+                doubts.raise(members().filter(|it| is_me || *it == node).map(Subject::Disk));
+            }
+        }
+        if is_stirred {
+            doubts.raise(members().map(Subject::Reachability).chain([Subject::Health]));
+            doubts.raise(self.full_disks.keys().copied().map(Subject::Disk));
+        }
+    }
+
+    /// Returns the state of the subjects, and keeps only those whose state this node cannot give.
+    fn repeat(&self, subjects: &mut BTreeSet<Subject>, group: &str, round: &Round) -> Vec<Change> {
+        // During a partition, the side that serves must have the last word.
+        let is_serving = self.health != ClusterHealth::Unavailable;
+        subjects.extend(is_serving.then_some(Subject::Health));
+        let state = |subject| match subject {
+            Subject::Reachability(node) if !round.members.contains_key(&node) => None,
+            Subject::Reachability(node) if self.up.contains(&node) => {
+                is_serving.then_some((node, Kind::NodeUp))
+            }
+            Subject::Reachability(node) => Some((node, Kind::NodeDown)),
+            Subject::Disk(node) => Some((node, disk_state(round.reports.get(&node)?))),
+            Subject::Health => {
+                Some((self.me, Kind::HealthChanged { health: self.health, previous: self.health }))
+            }
+        };
+        let mut changes = Vec::new();
+        subjects.retain(|subject| {
+            let Some((node, kind)) = state(*subject) else { return true };
+            changes.push(Change { node, kind, groups: [group.into()].into(), is_repetition: true });
+            false
+        });
         changes
     }
 
@@ -152,17 +229,21 @@ impl Observer {
         let mut changes = Vec::new();
         for &node in self.up.difference(&up).filter(|node| round.members.contains_key(node)) {
             self.down.insert(node, groups.clone());
-            changes.push(Change { node, kind: Kind::NodeDown, groups: groups.clone() });
+            changes.push(Change::new(node, Kind::NodeDown, groups.clone()));
         }
         for &node in up.difference(&self.up) {
             // After a partition, each side reports the end of the outages that it has reported.
             let groups = &self.down.remove(&node).unwrap_or_default() | groups;
-            changes.push(Change { node, kind: Kind::NodeUp, groups });
+            changes.push(Change::new(node, Kind::NodeUp, groups));
         }
         self.down.retain(|node, _| round.members.contains_key(node));
         self.up = up;
         changes
     }
+}
+
+fn disk_state(report: &Report) -> Kind {
+    if report.disk_full { Kind::DiskFull } else { Kind::DiskRecovered }
 }
 
 #[cfg(test)]

@@ -43,6 +43,9 @@ pub(super) struct Report {
     pub(super) cursor: Cursor,
     /// The groups in which the member has a subscriber, and since when.
     pub(super) groups: BTreeMap<String, u64>,
+    /// The number of events that its subscribers in each group have handled, unless that is 0.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) handled: BTreeMap<String, u64>,
 }
 
 /// A shard as one of its replicas sees it.
@@ -70,7 +73,9 @@ mod tests {
             r#""disk_full":false,"quarantined":[["order","1"]],"missed":0,"#,
             r#""cursor":{"run":5,"number":3},"groups":{"g":6}}"#
         );
-        let parsed: Report = serde_json::from_str(report).unwrap();
-        assert_eq!(serde_json::to_string(&parsed).unwrap(), report);
+        for report in [report, &report.replace("6}}", r#"6},"handled":{"g":1}}"#)] {
+            let parsed: Report = serde_json::from_str(report).unwrap();
+            assert_eq!(serde_json::to_string(&parsed).unwrap(), report);
+        }
     }
 }

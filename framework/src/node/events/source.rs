@@ -73,10 +73,10 @@ impl EventSource {
     }
 
     async fn watch(self: Arc<Self>, mut observer: Observer, since: Instant) {
-        let shards = usize::from(self.shared.journal.shards());
         let poll = async {
             loop {
                 let round = self.poll(&observer, since).await;
+                let shards = usize::from(self.shared.journal.shards());
                 self.feed.publish(observer.observe(&round, shards));
                 sleep(POLL_INTERVAL).await;
             }
@@ -152,6 +152,7 @@ impl EventSource {
             missed: if query.after.is_some() { missed } else { 0 },
             cursor: Cursor { run, number: log.last() },
             groups: groups.unwrap_or_default(),
+            handled: self.feed.handled(),
         }
     }
 
