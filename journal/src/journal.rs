@@ -333,6 +333,20 @@ pub trait Journal: Send + Sync + 'static {
         }
     }
 
+    /// Makes a read of an entity from this node's replica monotonic. Call it before the read, and
+    /// await the result afterwards. Later reads then see at least the same events, even after a
+    /// crash. It needs no other node. Defaults to succeeding at once.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the replica may lack events that it had earlier, or cannot write to its disk.
+    fn monotonic_read(&self, entity: &EntityId) -> BoxFuture<'static, Result<(), JournalError>> {
+        match self.inner() {
+            Some(inner) => inner.monotonic_read(entity),
+            None => Box::pin(future::ready(Ok(()))),
+        }
+    }
+
     /// Returns a stream of the current and future owners of all shards. A single-node journal
     /// always reports this node with term 0, which means that ownership never changes.
     fn ownerships(&self) -> Ownerships {

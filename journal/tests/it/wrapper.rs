@@ -105,6 +105,7 @@ capabilities! {
     overlap(shard: ShardId = SHARD) -> Duration;
     enable_early_elections();
     has_replica(shard: ShardId = SHARD) -> bool;
+    monotonic_read(entity: &EntityId = &entity()) -> Pending<()>;
     ownerships() -> Ownerships;
     stopped() -> BoxFuture<'static, JournalError>;
     key_usage() -> Vec<KeyUsage>;

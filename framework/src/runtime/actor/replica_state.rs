@@ -34,6 +34,7 @@ pub(super) async fn inspect(mailbox: &Mailbox, mut envelope: BoxEnvelope) -> Seq
     let replica_state = mailbox.kind.shadows.get(&mailbox.id, shared.millis(Instant::now()));
     let mut held = replica_state.lock().await;
     let mut revision = Seq::ZERO;
+    let monotonic = shared.journal.monotonic_read(&mailbox.id);
     match read(mailbox, held.take()).await {
         Ok(mut core) => {
             revision = core.seq();
@@ -43,6 +44,10 @@ pub(super) async fn inspect(mailbox: &Mailbox, mut envelope: BoxEnvelope) -> Seq
             }
         }
         Err(halt) => envelope.reject(rejection(mailbox, halt)),
+    }
+    drop(held);
+    if let Err(error) = monotonic.await {
+        envelope.reject(AskError::journal(error).into_read(mailbox.shard()));
     }
     envelope.send();
     revision

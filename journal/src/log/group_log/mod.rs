@@ -1,5 +1,6 @@
 //! One group's part of the node's log, on which Raft's log store and state machine are built.
 
+mod monotonic;
 mod split;
 
 use std::{

@@ -193,6 +193,14 @@ impl Journal for LogJournal {
         self.group(shard).role != Role::Outside
     }
 
+    fn monotonic_read(&self, entity: &EntityId) -> BoxFuture<'static, Result<(), JournalError>> {
+        // A single node applies its whole log again while it opens.
+        if self.single_node.load(Ordering::Acquire) {
+            return Box::pin(std::future::ready(Ok(())));
+        }
+        self.log.group(self.log.map().of(entity)).monotonic_read(entity.clone())
+    }
+
     fn ownerships(&self) -> Ownerships {
         if self.single_node.load(Ordering::Acquire) {
             // No other node can ever lead, so reads need no confirmation.
