@@ -34,6 +34,7 @@ pub(crate) mod replica_cache;
 pub(crate) mod sending;
 pub(crate) mod service;
 pub(crate) mod split;
+pub(crate) mod stale_read;
 pub(crate) mod supervisor;
 pub(crate) mod system_commands;
 pub(crate) mod tenant_limiter;

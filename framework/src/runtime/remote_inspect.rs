@@ -91,7 +91,8 @@ pub(crate) fn records(
     let next = move |from: Seq| {
         let (shared, entity) = (shared.clone(), entity.clone());
         async move {
-            let records = batch(&shared, &entity, from, deadline(timeout)).await?;
+            let records = batch(&shared, &entity, from, deadline(timeout)).await;
+            let records = records.map_err(|error| error.into_read(shared.map.of(&entity)))?;
             let next = records.last().map(|last| last.seq.next());
             Ok::<_, AskError>(next.map(|next| (records, next)))
         }
@@ -127,13 +128,14 @@ pub(crate) async fn pending_work(
     entity: &EntityId,
     until: Instant,
 ) -> Result<PendingWork, AskError> {
-    match dispatch::ask(shared, entity, &OutstandingWithCalls {}, (true, until)).await {
+    let work = match dispatch::ask(shared, entity, &OutstandingWithCalls {}, (true, until)).await {
         // The owner runs a release without activities.
         Err(AskError::UnknownCommand { .. }) => {
             dispatch::ask(shared, entity, &Outstanding {}, (true, until)).await
         }
         reply => reply.map(|(work, calls)| PendingWork { calls, ..work }),
-    }
+    };
+    work.map_err(|error| error.into_read(shared.map.of(entity)))
 }
 
 /// Clears an entity's quarantine on the node that runs it. Returns `false` if it was not

@@ -68,7 +68,8 @@ impl Owners for Inner {
         Box::pin(async move {
             let address = shard_address(&Tenant::DEFAULT, shard, map)?;
             let ask = AskProjection { request: Json(request) };
-            Ok(self.request(&address, ask, deadline(REQUEST_TIMEOUT)).await?.0)
+            let response = self.request(&address, ask, deadline(REQUEST_TIMEOUT)).await;
+            Ok(response.map_err(|error| error.into_read(shard))?.0)
         })
     }
 }

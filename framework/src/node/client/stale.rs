@@ -14,8 +14,7 @@ use crate::{
         command_set::check_known, effect::Handle, erased_effect::Options, error::AskError,
         system_state::Call,
     },
-    runtime::entity_ref::Stale,
-    services::site::stale_read::StaleRead,
+    runtime::{entity_ref::Stale, stale_read::StaleRead},
     sharding::router::{Outgoing, decode_remote_reply},
     support::task::deadline,
 };
@@ -34,9 +33,14 @@ impl<E: Handle<C>, C: Command> ClientAsk<E, C> {
     /// Runs a read-only command on the entity's stored state, without starting the entity. A
     /// standby accepts it too, and its reply may be outdated.
     ///
+    /// The shard's owner answers. If there is none, as without a quorum, any replica does.
+    ///
     /// # Errors
     ///
-    /// Fails like an ask, and also if the command would change anything.
+    /// - [`AskError::NotARead`] if the command would change anything.
+    /// - [`AskError::Unavailable`] or [`AskError::NotOwner`] if no replica answers in time.
+    ///
+    /// It can also fail like an ask, but never has an effect.
     pub async fn stale(self) -> Result<Stale<C::Reply>, AskError> {
         check_known::<E, C>()?;
         let Self { entity: ClientRef { client, id, .. }, command, timeout, options } = self;
@@ -49,8 +53,9 @@ impl<E: Handle<C>, C: Command> ClientAsk<E, C> {
             at.shapes.check((E::KIND, shard), &CommandLayout::of::<C>(), until).await?;
             let options = &Options { deadline: Some(until), ..options.clone() };
             let outgoing = Outgoing::of::<StaleRead>(entity, &payload, options);
-            let reply = at.send(&outgoing, None, (true, until)).await?;
-            let (revision, reply) = decode_remote_reply::<StaleRead>(reply)?;
+            let reply = at.send(&outgoing, None, (true, until)).await;
+            let reply = reply.and_then(decode_remote_reply::<StaleRead>);
+            let (revision, reply) = reply.map_err(|error| error.into_read(shard))?;
             let reply = decode_reply::<C>(&reply).map_err(AskError::Codec)?;
             Ok::<_, AskError>(Stale { reply, revision: Seq(revision) })
         };

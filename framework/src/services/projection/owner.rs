@@ -33,7 +33,8 @@ pub(super) async fn ask(
     let index = shard_address(&Tenant::DEFAULT, shard, map)?;
     let command = AskProjection { request: Json(request) };
     let tries = (true, deadline(REQUEST_TIMEOUT));
-    Ok(dispatch::ask(shared, &index, &command, tries).await?.0)
+    let response = dispatch::ask(shared, &index, &command, tries).await;
+    Ok(response.map_err(|error| error.into_read(shard))?.0)
 }
 
 pub(super) fn unexpected(shard: ShardId) -> AskError {

@@ -38,7 +38,8 @@ impl<E: EventSourced> EntityRef<E> {
     /// newest event gives the current state.
     ///
     /// The shard's owner replays the events from the newest snapshot before that point. It does not
-    /// load the entity, which therefore continues to handle commands.
+    /// load the entity, which therefore continues to handle commands. For a time, it first reads
+    /// all earlier events that are still stored, because their timestamps need not be in order.
     ///
     /// # Errors
     ///
@@ -118,7 +119,8 @@ pub(crate) fn records(source: Source, entity: EntityId, from: Seq, timeout: Dura
         async move {
             let shard = source.map().of(&entity);
             let request = Request::History { entity: entity.clone(), from };
-            let reply = source.ask_about(&entity, request, timeout).await?;
+            let reply = source.ask_about(&entity, request, timeout).await;
+            let reply = reply.map_err(|error| error.into_read(shard))?;
             let records = reply.body.into_page().ok_or_else(|| unexpected(shard))?.records;
             let next = records.last().map(|last| last.seq.next());
             Ok::<_, AskError>(next.map(|next| (records, next)))

@@ -88,8 +88,8 @@ impl Search {
                 let max = (self.max - keys.len()) as u64;
                 let asked =
                     ask(shard_address(&self.tenant, shard, &map)?, Keys { kind, after, max });
-                let Some(found) = self.map.unless_split(shard, &map, asked).await.transpose()?
-                else {
+                let found = self.map.unless_split(shard, &map, asked).await.transpose();
+                let Some(found) = found.map_err(|error| error.into_read(shard))? else {
                     map = self.map.get();
                     next = Some(self.after.as_ref().map_or(shard, |after| map.of(after)));
                     continue;

@@ -13,7 +13,7 @@ use super::{
 use crate::{
     codec::{command::decode_reply, declare::CommandLayout},
     entity::{error::AskError, system_state::Call},
-    services::site::stale_read::StaleRead,
+    runtime::stale_read::StaleRead,
 };
 
 #[derive(Clone)]
@@ -48,7 +48,7 @@ impl Scope {
         self.backend.admit(entity)?;
         match self.get(entity, &Get { with_value }).await {
             Err(AskError::Erased { .. }) => Ok(Found { revision: u64::MAX, value: None }),
-            found => Ok(found?),
+            found => Ok(found.map_err(|it| it.into_read(self.backend.source().map().of(entity)))?),
         }
     }
 

@@ -36,7 +36,7 @@ async fn start(home: &Path) -> (Vec<(Cluster, Node)>, Client) {
             _ => Cluster::start(config, Env::production()).await.unwrap(),
         };
         let builder = Node::builder(dir).cluster(&cluster).store::<Note>();
-        let node = builder.register(Purse::default()).start().await.unwrap();
+        let node = builder.register(Purse::default()).register(Counter).start().await.unwrap();
         cluster.wait_ready(TIMEOUT).await.unwrap();
         seed = cluster.address().to_owned();
         members.push((cluster, node));
@@ -112,4 +112,36 @@ async fn client_has_stores_batches_and_transactions() {
         node.kill().await;
         cluster.shutdown().await;
     }
+}
+
+/// Cause: only a shard's owner answered stale reads from other processes. Consequence: they failed
+/// without a quorum. Fix: a replica answers while it has no owner to refer them to.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn last_replica_serves_stale_reads() {
+    let home = tempfile::tempdir().unwrap();
+    let (mut members, client) = start(home.path()).await;
+    let (counter, notes) = (client.entity::<Counter>("a").unwrap(), client.store::<Note>());
+    counter.ask(Add { by: 7 }).with_generated_request_id().timeout(TIMEOUT).await.unwrap();
+    notes.save("a", note("kept")).timeout(TIMEOUT).await.unwrap();
+    let shard = counter.id().shard(SHARDS);
+    members.sort_by_key(|(cluster, _)| cluster.groups().group(shard).role == Role::Leader);
+    let (cluster, node) = members.remove(0);
+    for id in [counter.id().clone(), EntityId::new("note", "a").unwrap()] {
+        let has_it = async || node.journal().head(&id).await.unwrap().last_seq > Seq::ZERO;
+        until_within(TIMEOUT, "the replication", has_it).await;
+    }
+    for (cluster, node) in members {
+        node.kill().await;
+        cluster.shutdown().await;
+    }
+
+    assert_eq!(counter.ask(Get {}).stale().await.unwrap().reply, 7);
+    assert_err!(counter.ask(Add { by: 1 }).stale().await, AskError::NotARead { .. });
+    for store in [notes, node.store().unwrap()] {
+        assert_eq!(text(&store.stale(), "a").await.unwrap(), "kept");
+    }
+    node.kill().await;
+    cluster.shutdown().await;
+    assert_commit_status!(counter.ask(Get {}).timeout(millis(50)).stale().await, None);
+    client.shutdown().await;
 }
