@@ -101,7 +101,9 @@ impl<T: Storable> Store<T> {
     }
 
     /// Returns a handle whose reads and listings also work on a [standby](crate::site). They may
-    /// miss recent writes. It shares this handle's cache, and its writes are unchanged.
+    /// miss recent writes, and reads of values up to 256 KiB need no quorum. Its writes are
+    /// unchanged. It shares this handle's cache, but what it reads is served only to stale reads,
+    /// and for at most [`max_staleness`](CacheOptions::max_staleness).
     #[must_use]
     pub fn stale(&self) -> Self {
         Self::of(Scope { is_stale: true, ..Scope::clone(&self.scope) })
@@ -177,8 +179,9 @@ impl<T: Storable> Store<T> {
         let entity = self.scope.entity(key)?;
         let until = deadline(self.scope.timeout);
         let mut backoff_us = 1000;
+        let scope = Scope { is_stale: false, ..Scope::clone(&self.scope) };
         loop {
-            let old = read::newest::<T>(&self.scope, &entity).await?.value;
+            let old = read::newest::<T>(&scope, &entity).await?.value;
             let (old, version) = old.map(|old| (old.value, old.version)).unzip();
             let value = change(old);
             match self.save(key, value.clone()).if_version(version).await {

@@ -29,7 +29,7 @@ pub(super) async fn get<T: Storable>(
     scope: &Scope,
     entity: &EntityId,
 ) -> Result<Option<Versioned<T>>, StoreError> {
-    let fill = match scope.cache.as_ref().map(|cache| cache.table.get(entity)) {
+    let fill = match scope.cache.as_ref().map(|cache| cache.table.get(entity, scope.is_stale)) {
         Some(Ok(cached)) => return Ok(cached.and_then(|it| it.downcast_ref().cloned())),
         Some(Err(fill)) => Some(fill),
         None => None,

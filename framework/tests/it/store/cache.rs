@@ -57,3 +57,36 @@ async fn partitioned_cache_stops_serving_at_its_bound() {
     text(&cached, "a").await;
     assert_eq!(cached.cache_stats().unwrap().hits, hits + 1, "the cache is confirmed again");
 }
+
+/// Cause: a stale read filled the cache like any other. Consequence: after a save that was not yet
+/// committed, the writer's own `get` returned the old value. Fix: only stale reads use such entries.
+#[tokio::test(start_paused = true)]
+async fn stale_read_does_not_hide_own_write() {
+    let three = three_nodes().await;
+    let cached = three.store(1).cached(CacheOptions::default()).await.unwrap();
+    cached.save("a", note("old")).await.unwrap();
+    three.group.memory.hold();
+    cached.save("a", note("own")).ack(Ack::Leader).await.unwrap();
+    for _ in 0..2 {
+        assert_eq!(text(&cached.stale(), "a").await.unwrap(), "old");
+    }
+    assert_eq!(cached.cache_stats().unwrap().hits, 1, "stale reads are cached too");
+    let (read, ()) = join(text(&cached, "a"), async { three.group.memory.release() }).await;
+    assert_eq!(read.unwrap(), "own");
+}
+
+#[tokio::test(start_paused = true)]
+async fn cache_stays_confirmed_beside_other_writes() {
+    let three = three_nodes().await;
+    three.views[2].leave();
+    let options = CacheOptions::default().max_staleness(millis(300));
+    for node in [1, 2] {
+        let cached = three.store(node).cached(options.clone()).await.unwrap();
+        for _ in 0..100 {
+            account(&three.nodes[0], "other").ask(Add { by: 1 }).await.unwrap();
+            text(&cached, "a").await;
+            sleep(millis(13)).await;
+        }
+        assert_eq!(cached.cache_stats().unwrap().misses, 1);
+    }
+}

@@ -48,6 +48,8 @@ struct Entry {
     bytes: u64,
     /// When the read began.
     read_at: Duration,
+    /// Whether the read was stale, and so may lack an acknowledged write.
+    is_stale: bool,
     used: u64,
 }
 
@@ -57,6 +59,7 @@ pub(crate) struct Fill {
     entity: EntityId,
     number: u64,
     read_at: Duration,
+    is_stale: bool,
 }
 
 /// A write in flight. Its key is invalidated when this is dropped, whatever the outcome.
@@ -89,8 +92,9 @@ impl Table {
         if evictions > 0 { 0 } else { self.options.max_entries.saturating_sub(entries as usize) }
     }
 
-    /// Returns a key's entry if it may be served. Otherwise the caller must read the key.
-    pub(crate) fn get(self: &Arc<Self>, entity: &EntityId) -> Result<Cached, Fill> {
+    /// Returns a key's entry if it may be served. Otherwise the caller must read the key. The
+    /// result of a stale read is served only to stale reads.
+    pub(crate) fn get(self: &Arc<Self>, entity: &EntityId, is_stale: bool) -> Result<Cached, Fill> {
         let hash = entity.hash64();
         let mut guard = lock(&self.inner);
         let inner = &mut *guard;
@@ -98,8 +102,9 @@ impl Table {
         inner.number += 1;
         if let Some(entry) = inner.entries.get_mut(&hash)
             && entry.entity == *entity
+            && (is_stale || !entry.is_stale)
             && now.saturating_sub(entry.read_at) < self.options.ttl
-            && now.saturating_sub(entry.read_at.max(inner.confirmed)) < self.options.max_staleness
+            && now.saturating_sub(entry.checked_at(inner.confirmed)) < self.options.max_staleness
         {
             inner.by_use.remove(&std::mem::replace(&mut entry.used, inner.number));
             inner.by_use.insert(inner.number, hash);
@@ -115,6 +120,7 @@ impl Table {
             entity: entity.clone(),
             number: inner.number,
             read_at: now,
+            is_stale,
         })
     }
 
@@ -173,6 +179,14 @@ impl Table {
     }
 }
 
+impl Entry {
+    /// Returns the time from which the entry's staleness counts. A stale read may lack a change
+    /// that the stream had already delivered, so no confirmation extends it.
+    fn checked_at(&self, confirmed: Duration) -> Duration {
+        if self.is_stale { self.read_at } else { self.read_at.max(confirmed) }
+    }
+}
+
 impl Fill {
     /// Caches the result of the read, unless the key has changed since that revision.
     pub(crate) fn complete(self, value: Cached, revision: u64, bytes: u64) {
@@ -195,8 +209,11 @@ impl Fill {
             inner.stats.evictions += 1;
             table.totals.evictions.fetch_add(1, Relaxed);
         }
-        let (entity, read_at, used) = (self.entity.clone(), self.read_at, self.number);
-        inner.entries.insert(hash, Entry { entity, value, revision, bytes, read_at, used });
+        let Self { read_at, is_stale, number: used, .. } = self;
+        let entity = self.entity.clone();
+        inner
+            .entries
+            .insert(hash, Entry { entity, value, revision, bytes, read_at, is_stale, used });
         inner.by_use.insert(used, hash);
         inner.stats.entries += 1;
         inner.stats.bytes += bytes;
@@ -239,24 +256,24 @@ mod tests {
     }
 
     fn fill(table: &Arc<Table>, key: &str, revision: u64, bytes: u64) {
-        table.get(&id(key)).err().unwrap().complete(None, revision, bytes);
+        table.get(&id(key), false).err().unwrap().complete(None, revision, bytes);
     }
 
     #[tokio::test(start_paused = true)]
     async fn read_that_a_change_has_overtaken_is_not_cached() {
         let (table, key) = (table(CacheOptions::default()), id("a"));
-        let slow = table.get(&key).err().unwrap();
+        let slow = table.get(&key, false).err().unwrap();
         table.invalidate(key.hash64(), 5);
         slow.complete(None, 4, 0);
-        let during_write = table.get(&key).err().unwrap();
+        let during_write = table.get(&key, false).err().unwrap();
         drop(table.writing(&key));
         during_write.complete(None, 5, 0);
 
         fill(&table, "a", 6, 0);
         table.invalidate(key.hash64(), 6);
-        assert!(table.get(&key).is_ok(), "the entry already has that change");
+        assert!(table.get(&key, false).is_ok(), "the entry already has that change");
         table.invalidate(key.hash64(), 7);
-        assert!(table.get(&key).is_err());
+        assert!(table.get(&key, false).is_err());
         assert!(lock(&table.inner).fills.is_empty());
     }
 
@@ -266,11 +283,11 @@ mod tests {
         let table = table(CacheOptions::default().max_staleness(2 * second).ttl(5 * second));
         fill(&table, "a", 1, 0);
         advance(2 * second).await;
-        assert!(table.get(&id("a")).is_err(), "the stream has stalled");
+        assert!(table.get(&id("a"), false).is_err(), "the stream has stalled");
         for is_served in [true, true, false] {
             table.confirm(table.now());
             advance(second).await;
-            assert_eq!(table.get(&id("a")).is_ok(), is_served);
+            assert_eq!(table.get(&id("a"), false).is_ok(), is_served);
         }
         table.remove_expired();
         assert_eq!(table.stats().entries, 0);
@@ -279,7 +296,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn least_recently_used_entries_make_space() {
         let table = table(CacheOptions::default().max_entries(2).max_bytes(100));
-        let has = |key| table.get(&id(key)).is_ok();
+        let has = |key| table.get(&id(key), false).is_ok();
         fill(&table, "a", 1, 9);
         fill(&table, "b", 1, 9);
         assert!(has("a"));
