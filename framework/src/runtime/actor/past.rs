@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use duractor_journal::{EntityId, Head, ReplayRange, Seq, Timestamp};
 use duractor_snapshot::Criteria;
-use futures_util::TryStreamExt;
+use futures_util::{FutureExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
 
 use super::{Halt, detached, permit, replay, replica_state::rejection, snapshot};
@@ -70,7 +70,7 @@ pub(crate) async fn recover(
     }
     let target = match point {
         AsOf::Seq(seq) => Some(seq.min(head.last_seq)),
-        AsOf::Time(time) => revision_at(mailbox, time, head.last_seq).await?,
+        AsOf::Time(time) => revision_at(mailbox, time, head).await?,
     };
     let Some(target) = target else { return Ok(Err(NoState::Deleted(head.deleted_to))) };
     let (base, unread) = snapshot::load_up_to(mailbox, target).await;
@@ -85,15 +85,27 @@ pub(crate) async fn recover(
 }
 
 /// Returns the entity's revision at a time, or `None` if only deleted events could tell.
+///
+/// A snapshot does not spare reading the stored events before it. If an earlier release took it on
+/// a slow clock, it is older than some of them.
 async fn revision_at(
     mailbox: &Mailbox,
     time: Timestamp,
-    newest: Seq,
+    Head { last_seq: newest, deleted_to }: Head,
 ) -> Result<Option<Seq>, AskError> {
     let shared = &mailbox.kind.shared;
-    // A snapshot is taken after its events.
-    let earlier = shared.snapshots.load(&mailbox.id, Criteria::up_to(newest).taken_until(time));
-    let mut last = earlier.await.ok().flatten().map_or(Seq::ZERO, |snapshot| snapshot.seq);
+    let exists = |criteria: Criteria| {
+        shared.snapshots.load(&mailbox.id, criteria).map(|found| matches!(found, Ok(Some(_))))
+    };
+    let mut last = Seq::ZERO;
+    // Only snapshots can tell how late the deleted events were.
+    if deleted_to > Seq::ZERO {
+        if exists(Criteria::between(deleted_to, newest).taken_until(time)).await {
+            last = deleted_to;
+        } else if exists(Criteria::at(deleted_to)).await {
+            return Ok(None);
+        }
+    }
     let mut chunks = shared.journal.replay(&mailbox.id, ReplayRange::from(last.next()));
     while let Some(records) = chunks.try_next().await.map_err(AskError::journal)? {
         for record in records {

@@ -79,6 +79,7 @@ fn take_or_skip(
     failed: &mut Option<Halt>,
 ) {
     let seq = record.seq;
+    core.latest_time = core.latest_time.max(record.timestamp);
     if failed.is_some() && !is_reserved(&record.event.name) {
         core.skip(seq);
         return take_request(core, record, &rules.settings);

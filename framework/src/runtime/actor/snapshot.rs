@@ -43,10 +43,12 @@ pub(super) async fn load_up_to(mailbox: &Mailbox, seq: Seq) -> (Box<StateMachine
 
 /// Decodes a snapshot, or returns why it is unusable.
 pub(super) fn decode(mailbox: &Mailbox, snapshot: &Snapshot) -> Result<Box<StateMachine>, String> {
-    match decode_state(mailbox, snapshot) {
-        Ok(core) if !core.is_deleted() => Ok(core),
-        decoded => deletion::decode(mailbox, snapshot).map_or(decoded, Ok),
-    }
+    let mut core = match decode_state(mailbox, snapshot) {
+        Ok(core) if !core.is_deleted() => core,
+        decoded => deletion::decode(mailbox, snapshot).map_or(decoded, Ok)?,
+    };
+    core.latest_time = snapshot.timestamp;
+    Ok(core)
 }
 
 fn decode_state(mailbox: &Mailbox, snapshot: &Snapshot) -> Result<Box<StateMachine>, String> {

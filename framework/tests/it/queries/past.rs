@@ -53,3 +53,38 @@ async fn state_before_the_oldest_snapshot_is_an_error_once_events_are_deleted() 
     }
     finish(node).await;
 }
+
+/// Cause: a snapshot's time was taken to be later than those of its events. Consequence: after an
+/// owner with a slow clock took one, the same time had another state. Fix: the events decide, and a
+/// snapshot that replaces events is never older than they are.
+#[tokio::test(start_paused = true)]
+async fn snapshot_of_a_slow_clock_does_not_change_the_past() {
+    let plain = EntitySettings::default();
+    let snapshots = plain.clone().snapshot_every(6).keep_snapshots(1);
+    for settings in [plain, snapshots.clone(), snapshots.delete_events(true)] {
+        let (world, clock) = (World::new(), Arc::new(ManualClock::default()));
+        let mut nodes: Vec<Node> = Vec::new();
+        for (n, time) in [(1, 1_000), (2, 9_000), (4, 4_000), (8, 4_500)] {
+            join_all(nodes.iter().map(Node::kill)).await;
+            clock.0.store(time, SeqCst);
+            let builder = world.builder().env(env_with(clock.clone()));
+            nodes = vec![builder.register(Player(settings.clone())).start().await.unwrap()];
+            score(&nodes[0], "a", &[n]).await;
+            sleep(millis(5)).await;
+        }
+        let player = nodes[0].entity::<Player>("a").unwrap();
+        assert_eq!(player.state_as_of(Timestamp(9_000)).await.unwrap().state, 15);
+        if settings.delete_events {
+            let past = player.state_as_of(Timestamp(5_000)).await;
+            assert_err!(past, QueryError::EventsDeleted { .. });
+            continue;
+        }
+        // Earlier releases stored the time of the clock.
+        if let Some(taken) = world.snapshots.load(player.id(), Criteria::ALL).await.unwrap() {
+            world.snapshots.delete(player.id(), Criteria::ALL).await.unwrap();
+            let stored = Snapshot { timestamp: Timestamp(4_000), ..taken };
+            world.snapshots.save(vec![stored], Retention::All).await.unwrap();
+        }
+        assert_eq!(player.state_as_of(Timestamp(5_000)).await.unwrap().state, 1);
+    }
+}
