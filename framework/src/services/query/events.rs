@@ -112,7 +112,7 @@ impl<V> Events<V> {
     }
 
     /// Returns the cursor after the last yielded change. It also covers the events that the stream
-    /// has passed because they did not match.
+    /// has passed because they did not match. A live stream can take a few seconds to pass them.
     #[must_use]
     pub fn cursor(&self) -> EventCursor {
         self.merge.cursor()

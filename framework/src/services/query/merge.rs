@@ -22,6 +22,7 @@ use tokio::{runtime::Handle, sync::mpsc, task::coop::unconstrained};
 use super::{
     cursor::{EventCursor, Mark, Place},
     error::QueryError,
+    owner::LONG_POLL,
     reader::Reader,
     source::Source,
 };
@@ -42,6 +43,9 @@ pub(crate) struct Merge {
     source: Source,
     filter: Arc<Filter>,
     pub(crate) is_live: bool,
+    /// How long a live merge that has caught up may take to pass commits that do not match. It can
+    /// take twice as long to pass those of another node.
+    pub(crate) patience: Duration,
     pub(crate) timeout: Option<Duration>,
     /// The cursor, while there are no lanes.
     place: Place,
@@ -100,6 +104,7 @@ impl Merge {
             source,
             filter: Arc::new(filter),
             is_live: false,
+            patience: LONG_POLL,
             timeout: None,
             place: Place::Start,
             lookup: None,
@@ -351,6 +356,7 @@ impl Merge {
         let timeout = self.timeout.or((!is_live).then_some(DEFAULT_TIMEOUT));
         let from = (Filter::clone(&self.filter), mark.complete());
         let reader = Reader::new(source.clone(), (shard, map), from, timeout);
+        let patience = self.patience;
         let (sender, pages) = mpsc::channel(1);
         let task = spawn(Box::pin(async move {
             let closing = async {
@@ -362,7 +368,7 @@ impl Merge {
             let read = tokio::select! {
                 biased;
                 () = closing => Err(source.closed_error().unwrap_or(AskError::ShuttingDown).into()),
-                read = read(reader, shard, (lineage, mark), is_live, &sender) => read,
+                read = read(reader, shard, (lineage, mark), (is_live, patience), &sender) => read,
             };
             if let Err(error) = read {
                 let _ = sender.send(Err(error)).await;
@@ -386,7 +392,7 @@ async fn read(
     mut reader: Reader,
     shard: ShardId,
     (lineage, mark): (Option<u64>, Mark),
-    is_live: bool,
+    (is_live, patience): (bool, Duration),
     sender: &mpsc::Sender<Result<Delivery, QueryError>>,
 ) -> Result<(), QueryError> {
     let failed = |error| QueryError::of_read(shard, error);
@@ -402,6 +408,9 @@ async fn read(
     let mut extensions = if mark.complete() < end { 0 } else { MAX_EXTENSIONS };
     let mut page = Page { records: Vec::new(), through: mark.complete() };
     loop {
+        if page.through >= end {
+            reader.set_patience(patience);
+        }
         let is_last = !is_live && page.through >= end;
         if is_last {
             page.records.retain(|record| record.position <= end);

@@ -7,6 +7,8 @@ pub(crate) mod error;
 pub(crate) mod events;
 pub(crate) mod gaps;
 pub(crate) mod keys;
+mod live;
+mod matcher;
 pub(crate) mod merge;
 pub(crate) mod owner;
 pub(crate) mod progress;
@@ -50,6 +52,7 @@ impl Service for QueryService {
         }
         node.command(ClientAccess::AllEntities, RateLimit::Counted, keys::inbound);
         node.state(QueryCounters::default());
+        node.state(live::Scouts::default());
         node.state(DeletionRecorder(gaps::record));
         node.metrics.push(|out, shared| {
             let counters = shared.state::<QueryCounters>();

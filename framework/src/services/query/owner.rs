@@ -15,7 +15,7 @@ use futures_util::{FutureExt, TryStreamExt};
 use tokio::time::{timeout, timeout_at};
 
 use super::{
-    QueryCounters, gaps, states,
+    QueryCounters, gaps, live, states,
     wire::{Body, ClientRead, End, NodeRead, Reply, Request, StateImage, size},
 };
 use crate::{
@@ -88,8 +88,9 @@ async fn answer(
     };
     let body = match request {
         Request::End => Body::End(end(shared, hold).await?),
-        Request::Page { filter, after } => {
-            send(page(shared, shard, filter, after, is_client).await?)
+        Request::Page { filter, after, patience_ms } => {
+            let patience = Duration::from_millis(patience_ms).min(LONG_POLL);
+            send(page(shared, shard, (filter, after), patience, is_client).await?)
         }
         Request::States { filter, after } => {
             send(states::page(shared, shard, filter, after).await?)
@@ -137,12 +138,13 @@ async fn has_gap(
     }
 }
 
-/// Reads a page, waiting for a commit if there is nothing after `after`.
+/// Reads a page, waiting for a commit if there is nothing after `after`. With `patience`, it waits
+/// at least that long for one that matches.
 async fn page(
-    shared: &NodeContext,
+    shared: &Arc<NodeContext>,
     shard: ShardId,
-    filter: Filter,
-    after: Position,
+    (filter, after): (Filter, Position),
+    patience: Duration,
     is_client: bool,
 ) -> Result<Page, AskError> {
     let is_visible = |record: &EventRecord| {
@@ -153,20 +155,22 @@ async fn page(
                 && (!is_reserved(&record.event.name) || is_deletion(record))
     };
     let end = shared.journal.end(shard).await.map_err(AskError::journal)?;
-    let mut pages = shared.journal.follow(shard, filter, after);
+    let mut pages = live::follow(shared, shard, (filter, after), patience);
     let mut page = Page { records: Vec::new(), through: after };
     let mut bytes = 0;
     let mut until = deadline(if after < end { Duration::MAX } else { LONG_POLL });
+    let patient_until = deadline(patience);
     while let Ok(next) = timeout_at(until, pages.try_next()).await {
         let mut next = next.map_err(AskError::journal)?.ok_or(AskError::ShuttingDown)?;
         next.records.retain(is_visible);
         bytes += next.records.iter().map(size).sum::<usize>();
         page.records.append(&mut next.records);
         page.through = next.through;
-        if bytes >= PAGE_BYTES || (page.through >= end && (after < end || bytes > 0)) {
+        let waits = bytes == 0 && !patience.is_zero();
+        if bytes >= PAGE_BYTES || (!waits && page.through >= end && (after < end || bytes > 0)) {
             break;
         }
-        until = until.min(deadline(GATHER));
+        until = until.min(if waits { patient_until } else { deadline(GATHER) });
     }
     // The replica may have been dropped during the read.
     match shared.journal.has_replica(shard) {

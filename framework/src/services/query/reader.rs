@@ -17,6 +17,7 @@ use futures_util::{
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
+    live,
     owner::LONG_POLL,
     source::{Source, unexpected},
     states,
@@ -68,6 +69,8 @@ pub(super) struct Reader {
     timeout: Option<Duration>,
     /// Whether the filter may select a durable-state kind.
     has_states: bool,
+    /// How long commits that do not match may go unreported.
+    patience: Duration,
     local: Option<Pages>,
     /// The local replica is not used before this time.
     remote_until: Instant,
@@ -93,9 +96,17 @@ impl Reader {
             after,
             timeout,
             has_states,
+            patience: Duration::ZERO,
             local,
             remote_until,
             lineage: 0,
+        }
+    }
+
+    /// Lets commits that do not match go unreported for a while, so that they cost nothing.
+    pub(super) fn set_patience(&mut self, patience: Duration) {
+        if std::mem::replace(&mut self.patience, patience) != patience {
+            self.local = None;
         }
     }
 
@@ -150,9 +161,13 @@ impl Reader {
                 Some(page) => page,
                 None => {
                     let (filter, after) = (self.filter.clone(), self.after);
+                    let patience_ms = self.patience.as_millis() as u64;
                     let (request, limit) = match wants_states {
                         true => (Request::States { filter, after }, 10 * REQUEST_TIMEOUT),
-                        false => (Request::Page { filter, after }, LONG_POLL + REQUEST_TIMEOUT),
+                        false => (
+                            Request::Page { filter, after, patience_ms },
+                            LONG_POLL + REQUEST_TIMEOUT,
+                        ),
                     };
                     let page = self.ask(request, limit).await?.into_page();
                     page.ok_or_else(|| unexpected(self.shard))?
@@ -175,7 +190,10 @@ impl Reader {
             self.local = None;
             return Ok(None);
         }
-        let follow = || journal.follow(shard, self.filter.clone(), self.after);
+        // A replica that advances must not look stalled.
+        let patience =
+            if is_alone { self.patience } else { self.patience.min(STALL_TIMEOUT * 9 / 10) };
+        let follow = || live::follow(shared, shard, (self.filter.clone(), self.after), patience);
         let pages = self.local.get_or_insert_with(follow);
         if is_alone {
             let page = pages.next().await.ok_or(AskError::ShuttingDown)?;

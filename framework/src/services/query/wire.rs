@@ -39,7 +39,13 @@ pub(crate) enum Request {
     End,
     /// Replies with the next page of the log. If nothing is committed for a while, the page ends
     /// where it began.
-    Page { filter: Filter, after: Position },
+    Page {
+        filter: Filter,
+        after: Position,
+        /// How long the owner may hold a page without records. Earlier releases ignore it.
+        #[serde(default)]
+        patience_ms: u64,
+    },
     /// Replies with the next page of [stored states](super::states).
     States { filter: Filter, after: Position },
     /// Replies with [`Body::Extended`].
@@ -176,6 +182,8 @@ mod tests {
         assert_eq!(serde_json::from_str::<Vec<Request>>(requests).unwrap().len(), 7);
 
         serde_json::from_str::<Request>(r#"{"gap":{"filter":{},"after":7}}"#).unwrap();
+        let patient = serde_json::from_str(r#"{"page":{"filter":{},"after":8,"patience_ms":9}}"#);
+        assert!(matches!(patient, Ok(Request::Page { patience_ms: 9, .. })));
 
         let (at, bytes) = (Position::from_u64, Bytes::from_static(b"p"));
         let record = Record {

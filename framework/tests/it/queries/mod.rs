@@ -2,6 +2,7 @@
 
 mod change_streams;
 mod cluster;
+mod idle;
 mod past;
 
 use duractor::{Action, Change, EventCursor, Events, QueryError, Schema, Update};

@@ -45,6 +45,8 @@ pub(super) async fn start(
     changes.always.push(ERASED.to_owned());
     let mut stream = Merge::new(source.clone(), changes);
     stream.is_live = true;
+    // A confirmation waits for up to twice this.
+    stream.patience = stream.patience.min(interval(&table) / 3);
     let mut follower = Follower { stream, shards: source.map().initial(), table };
     follower.restart().await?;
     Ok(Box::pin(async move {
@@ -66,6 +68,11 @@ pub(super) async fn start(
     }))
 }
 
+/// Returns the interval between confirmations.
+fn interval(table: &Table) -> Duration {
+    (table.options.max_staleness / 3).clamp(MIN_INTERVAL, MAX_INTERVAL)
+}
+
 impl Follower {
     async fn restart(&mut self) -> Result<(), QueryError> {
         let now = self.stream.end().await?;
@@ -76,10 +83,9 @@ impl Follower {
     }
 
     async fn run(&mut self) -> Result<Infallible, QueryError> {
-        let interval = (self.table.options.max_staleness / 3).clamp(MIN_INTERVAL, MAX_INTERVAL);
         loop {
             let asked = self.table.now();
-            let next = deadline(interval);
+            let next = deadline(interval(&self.table));
             if let Ok(end) = self.while_following(self.stream.end()).await? {
                 self.follow_to(&end).await?;
                 self.table.confirm(asked);
