@@ -302,6 +302,18 @@ impl AskError {
         }
     }
 
+    /// Converts the error of a read, which has no effect whether or not it was executed.
+    pub(crate) fn into_read(self, shard: ShardId) -> Self {
+        match self {
+            error if error.commit_status() == CommitStatus::None => error,
+            Self::Remote { node, error, may_pass: false, .. } => {
+                Self::Remote { node, error, effect: CommitStatus::None, may_pass: false }
+            }
+            Self::Timeout { .. } => Self::unavailable(shard, "the read timed out"),
+            _ => Self::unavailable(shard, "the read was interrupted"),
+        }
+    }
+
     pub(crate) fn unavailable(shard: ShardId, reason: impl ToString) -> Self {
         Self::Unavailable { shard, reason: reason.to_string() }
     }

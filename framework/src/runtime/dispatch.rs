@@ -129,7 +129,10 @@ impl<'a> EncodedCommand<'a> {
     async fn attempt(&mut self) -> Result<Bytes, AskError> {
         self.way.set_shard(self.shared.map.of(self.to));
         let shard = self.shared.shard(self.way.shard()).ok_or(AskError::ShuttingDown)?;
-        if self.shared.router.is_none() || shard.hold.check().is_ok() {
+        if self.shared.router.is_none()
+            || shard.hold.check().is_ok()
+            || self.shared.stands_in(self.way.shard(), &self.call.command)
+        {
             return self.here().await;
         }
         let Call { ref command, version, ref payload } = *self.call;

@@ -514,15 +514,16 @@ pub struct Stale<R> {
 /// A read from this node's replica. Await it, as in `entity.ask(Get).stale().await?`.
 ///
 /// The reply reflects a committed state that the entity actually had, including everything that
-/// this node had applied when the read arrived. Successive reads on one node are monotonic; reads
-/// on different nodes may not be.
+/// this node had applied when the read arrived. Successive reads on one node are monotonic, even
+/// across a crash; reads on different nodes may not be. For that, the first read of a new event
+/// may wait for one write to the node's disk.
 ///
 /// # Errors
 ///
 /// - [`AskError::NotARead`] if the handler does anything other than reply, such as persisting an
 ///   event or setting a timer.
-/// - [`AskError::Unavailable`] if this node has no replica of the shard, or lacks a required
-///   snapshot.
+/// - [`AskError::Unavailable`] if this node has no replica of the shard, lacks a required
+///   snapshot, or does not finish the read within the timeout.
 ///
 /// A failed read has no effect.
 #[must_use = "the command is not sent until this is awaited"]
@@ -549,9 +550,10 @@ impl<E: Handle<C>, C: Command> IntoFuture for AskStale<E, C> {
             let mailbox = Mailbox::new(&id, &kind);
             let read_done = mailbox.inspect(asked::<E, C>(command, options, reply));
             let Ok(revision) = timeout_at(deadline, read_done).await else {
-                return Err(AskError::Timeout { entity: id });
+                return Err(AskError::Timeout { entity: id }.into_read(shard));
             };
-            let answered = await_reply(receiver, &id, deadline).await?;
+            let answered =
+                await_reply(receiver, &id, deadline).await.map_err(|it| it.into_read(shard))?;
             Ok(Stale { reply: into_reply::<E, C>(answered), revision })
         })
     }

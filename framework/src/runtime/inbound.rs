@@ -34,7 +34,8 @@ pub(crate) struct Handlers {
     /// By kind, for the kinds that have no entities. Such a handler gets every command for its
     /// kind, on any node and without any check.
     pub(crate) kinds: Vec<(&'static str, Handler)>,
-    /// By command. Such a handler runs only on the owner of the command's shard.
+    /// By command. Such a handler runs only on the owner of the command's shard, or on a node that
+    /// [stands in](NodeContext::stands_in) for it.
     pub(crate) commands: Vec<(&'static str, RateLimit, Handler)>,
 }
 
@@ -68,7 +69,9 @@ impl Host for CommandDispatcher {
         // Check ownership before decoding, because the shard's owner may run a release that knows
         // commands that this one does not.
         let shard = shared.map.of(&inbound.entity);
-        if let Err(error) = shared.check_accepts(shard) {
+        if let Err(error) = shared.check_accepts(shard)
+            && !shared.stands_in(shard, &inbound.command)
+        {
             return inbound.reply.send(Err(error));
         }
         let Some(inbound) = check_address(&shared, inbound) else { return };

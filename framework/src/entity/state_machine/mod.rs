@@ -116,6 +116,8 @@ pub(crate) struct StateMachine {
     stash: VecDeque<BoxEnvelope>,
     /// The sequence number of the newest snapshot taken or loaded.
     snapshot_at: Seq,
+    /// No event in the state has a later timestamp.
+    pub(crate) latest_time: Timestamp,
     /// Whether a snapshot is being saved. No other is taken until it finishes.
     saving: bool,
     /// Whether the entity requested a snapshot during that save or during replay. It is taken
@@ -187,6 +189,7 @@ impl StateMachine {
             pipeline: Pipeline::new(),
             stash: VecDeque::new(),
             snapshot_at: seq,
+            latest_time: Timestamp::default(),
             saving: false,
             snapshot_deferred: false,
             timers: BTreeSet::new(),

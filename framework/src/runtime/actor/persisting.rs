@@ -22,8 +22,11 @@ use crate::{
 
 impl Incarnation {
     /// Builds the journal batch under this incarnation's epoch.
-    pub(super) fn batch(&self, draft: PendingBatch) -> AppendBatch {
+    pub(super) fn batch(&mut self, draft: PendingBatch) -> AppendBatch {
         let PendingBatch { expected, timestamp, request, events, .. } = draft;
+        if let Some(core) = &mut self.core {
+            core.latest_time = core.latest_time.max(timestamp);
+        }
         AppendBatch {
             entity: self.mailbox.id.clone(),
             epoch: self.ownership_epoch.epoch,

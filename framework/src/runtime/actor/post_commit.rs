@@ -169,7 +169,7 @@ impl Incarnation {
         let snapshot = Snapshot {
             entity: self.mailbox.id.clone(),
             seq,
-            timestamp: shared.env.clock.now(),
+            timestamp: shared.env.clock.now().max(core.latest_time),
             schema_version: settings.state_version,
             state,
         };

@@ -1,24 +1,18 @@
-//! A client's stale read, which a shard's owner answers from its replica in any role.
+//! A client's stale read, which a node answers from its replica in any role.
 
 use bytes::Bytes;
 
 use crate::{
-    Command,
     entity::{
         command_set::{RawCommand, door},
         envelope::RemoteReply,
         error::AskError,
         system_state::{Call, is_reserved},
     },
-    runtime::{mailbox::Mailbox, replica_cache::ReplicaRead, service::Inbound},
+    runtime::{
+        mailbox::Mailbox, replica_cache::ReplicaRead, service::Inbound, stale_read::StaleRead,
+    },
 };
-
-/// Replies with the entity's revision and the command's encoded reply.
-#[derive(Command)]
-#[command(reply = (u64, Bytes), name = "duractor.stale-read")]
-pub(crate) struct StaleRead {
-    pub(crate) call: Call,
-}
 
 pub(super) async fn inbound(inbound: Inbound<StaleRead>) -> Result<(u64, Bytes), AskError> {
     let Inbound { shared, entity, options, command, .. } = inbound;

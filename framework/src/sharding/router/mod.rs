@@ -200,6 +200,10 @@ impl Router {
         self.sessions.load(Relaxed)
     }
 
+    pub(crate) fn is_linked(&self, member: Member) -> bool {
+        self.transport.peers().contains(&member)
+    }
+
     /// Returns whether every connected member understands a protocol version.
     pub(crate) fn all_peers_have(&self, version: ProtocolVersion) -> bool {
         self.transport.peers().into_iter().all(|peer| self.transport.version(peer) >= version)
