@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::codec::{CodecError, Decoder, Encoder, Schema, shape::layout::Layout};
+use crate::codec::{CodecError, Decoder, Encoder, Schema, escape::Encoding, shape::layout::Layout};
 
 /// A command: a struct that an entity handles, together with the type of its reply.
 ///
@@ -48,6 +48,10 @@ use crate::codec::{CodecError, Decoder, Encoder, Schema, shape::layout::Layout};
 ///
 /// Any type that implements serde's `Serialize` and `Deserialize` works from every node. A value
 /// that postcard cannot represent, such as a `serde_json::Value` or a `Decimal`, is sent as JSON.
+///
+/// A reply that JSON would not [preserve](crate::json) either reaches only a caller on the entity's
+/// own node. Any other caller gets an error before the command takes effect, and a duplicate
+/// request gets [`AskError::AlreadyExecuted`](crate::AskError::AlreadyExecuted).
 ///
 /// # Changing a command
 ///
@@ -150,9 +154,14 @@ pub fn encode_reply<C: Command>(reply: &C::Reply) -> Result<Bytes, CodecError> {
 pub(crate) fn encode_local_reply<C: Command>(
     reply: &C::Reply,
 ) -> Result<(Bytes, Option<CodecError>), CodecError> {
-    let mut out = Encoder::new(C::NAME);
-    out.tag(C::REPLY_VERSION)?;
-    out.message(&|out| out.checked_field("reply", reply))
+    Encoder::reply(C::NAME, C::REPLY_VERSION, &|out| out.checked_field("reply", reply))
+}
+
+/// Returns whether stored bytes stand for a reply to this command that no encoding preserved.
+pub(crate) fn is_unpreserved_reply(command: &str, bytes: &[u8]) -> bool {
+    postcard::take_from_bytes::<(&str, u16)>(bytes).is_ok_and(|((name, _), reply)| {
+        name == command && Encoding::of(reply).0 == Encoding::Unreadable
+    })
 }
 
 /// Decodes a reply encoded by [`encode_reply`].

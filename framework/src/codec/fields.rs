@@ -1,6 +1,9 @@
 //! Encoding and decoding of the fields of one payload, and of states.
 
-use std::any::TypeId;
+use std::{
+    any::TypeId,
+    panic::{AssertUnwindSafe, catch_unwind},
+};
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
@@ -38,12 +41,16 @@ impl Reading {
         Self { ty: TracedType::of::<T>(), read }
     }
 
-    /// Returns whether this is a common type that always decodes to the value that was encoded.
-    fn is_plain(&self) -> bool {
+    /// Returns `None` for a common type, which always decodes to the value that was encoded. An
+    /// optimized build decides that at compile time, because this is inlined.
+    #[inline]
+    fn if_needed(&self) -> Option<&Self> {
         macro_rules! any_of {
             ($($plain:ty),*) => { $(self.ty.id == TypeId::of::<$plain>())||* };
         }
-        any_of!((), bool, u8, u16, u32, u64, usize, i32, i64, f64, String, Vec<u8>, Bytes)
+        let is_plain =
+            any_of!((), bool, u8, u16, u32, u64, usize, i32, i64, f64, String, Vec<u8>, Bytes);
+        (!is_plain).then_some(self)
     }
 }
 
@@ -71,7 +78,7 @@ impl Failure {
 fn write(
     out: &mut postcard::Serializer<Buffer>,
     value: &dyn Written,
-    reading: &Reading,
+    reading: Option<&Reading>,
     depth: usize,
 ) -> Result<(), Failure> {
     let start = out.output.as_slice().len();
@@ -79,9 +86,9 @@ fn write(
     if written == Err(TOO_DEEP) {
         return Err(Failure::TooDeep);
     }
-    if reading.is_plain() {
+    let Some(reading) = reading else {
         return written.map_err(|error| Failure::Unwritable(error.to_string()));
-    }
+    };
     let bytes = &out.output.as_slice()[start..];
     let read_back = |inspect: Inspect<'_>| drop((reading.read)(bytes, depth, inspect));
     let verified = verify(value, reading.ty, depth, written.is_err(), &read_back);
@@ -138,11 +145,28 @@ impl Encoder {
         Self::new(name).message(fields).map(|(payload, _)| payload)
     }
 
+    /// Encodes a reply after its name and version, like [`message`](Self::message). A panic in the
+    /// type's serde code is an error, because the reply to a read is encoded outside any handler.
+    pub(super) fn reply(
+        name: &'static str,
+        version: u16,
+        fields: WriteFields<'_>,
+    ) -> Result<(Bytes, Option<CodecError>), CodecError> {
+        let failed = |reason| CodecError::Encode { name: name.to_owned(), reason };
+        let mut out = Self::new(name);
+        (name, version).serialize(&mut out.out).map_err(|error| failed(error.to_string()))?;
+        catch_unwind(AssertUnwindSafe(|| out.message(fields))).unwrap_or_else(|panic| {
+            let text = panic.downcast_ref::<String>().map(String::as_str);
+            let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or_default();
+            Err(failed(format!("the reply's serde code panicked: {text}")))
+        })
+    }
+
     /// Appends a command or reply to the fields written so far.
     ///
     /// A value that serializes but that neither encoding preserves is still usable within this
     /// process. It yields a payload that never decodes, together with the error.
-    pub(super) fn message(
+    fn message(
         mut self,
         fields: WriteFields<'_>,
     ) -> Result<(Bytes, Option<CodecError>), CodecError> {
@@ -189,14 +213,15 @@ impl Encoder {
     where
         T: Serialize + DeserializeOwned + 'static,
     {
-        self.erased_field(field, value, &const { Reading::of::<T>() }, &|| json::to_text(value))
+        let reading = &const { Reading::of::<T>() };
+        self.erased_field(field, value, reading.if_needed(), &|| json::to_text(value))
     }
 
     fn erased_field(
         &mut self,
         field: &str,
         value: &dyn Written,
-        reading: &Reading,
+        reading: Option<&Reading>,
         to_json: &dyn Fn() -> Result<String, String>,
     ) -> Result<(), CodecError> {
         let start = self.out.output.as_slice().len();
@@ -204,8 +229,8 @@ impl Encoder {
             Mode::Json => self.text(to_json()),
             Mode::Event | Mode::Message => write(&mut self.out, value, reading, MAX_DEPTH),
         };
-        let written = written.and_then(|()| match self.mode {
-            Mode::Message if !reading.is_plain() => {
+        let written = written.and_then(|()| match reading {
+            Some(reading) if self.mode == Mode::Message => {
                 let bytes = &self.out.output.as_slice()[start..];
                 all_read((reading.read)(bytes, MAX_DEPTH, &mut |_| ()))
             }
@@ -214,15 +239,9 @@ impl Encoder {
         written.map_err(|failure| self.failed(field, failure))
     }
 
-    /// Writes the name and version that precede a reply.
-    pub(super) fn tag(&mut self, version: u16) -> Result<(), CodecError> {
-        let written = (self.name, version).serialize(&mut self.out);
-        written.map_err(|error| self.failed("name", Failure::Unwritable(error.to_string())))
-    }
-
     fn text(&mut self, text: Result<String, String>) -> Result<(), Failure> {
         let text = text.map_err(Failure::Unwritable)?;
-        write(&mut self.out, &text, &Reading::of::<String>(), MAX_DEPTH)
+        write(&mut self.out, &text, None, MAX_DEPTH)
     }
 
     #[cold]
@@ -339,7 +358,8 @@ where
     S: Serialize + DeserializeOwned + 'static,
 {
     let mut out = postcard::Serializer { output: Buffer::new() };
-    write(&mut out, state, &Reading::of::<S>(), MAX_STORED_DEPTH).map_err(|it| it.reason())?;
+    write(&mut out, state, Reading::of::<S>().if_needed(), MAX_STORED_DEPTH)
+        .map_err(|it| it.reason())?;
     Ok(out.output.into_bytes())
 }
 

@@ -10,6 +10,10 @@
 //!
 //! Commands and replies need neither.
 //!
+//! A value is rejected if an untagged enum in it would be read back as another variant. One case
+//! cannot be detected: an enum inside another value, whose variants serde cannot tell apart because
+//! they write the same types and names, such as `User(u64)` and `Order(u64)`. Give it a tag.
+//!
 //! JSON identifies fields by name, and its contents are not part of the
 //! [stored shape](crate::Shape). Follow serde's own rules, such as `default` and `alias`, when you
 //! change such a type.
@@ -50,10 +54,11 @@ use serde::{
     ser,
 };
 
-use super::nesting::{self, Room, Stack, TOO_DEEP};
+use super::{
+    nesting::{self, Room, Stack, TOO_DEEP},
+    shape::{JSON_NEWTYPE, verify::has_same_forms},
+};
 
-/// The name of the newtype around the text, by which shapes recognize it.
-pub(super) const NEWTYPE: &str = "duractor::Json";
 /// The deepest nesting of arrays and objects that `serde_json` decodes.
 const MAX_DEPTH: usize = 127;
 /// The deepest nesting that is decoded on the caller's own stack.
@@ -111,7 +116,7 @@ where
     if serializer.is_human_readable() {
         return value.serialize(serializer);
     }
-    serializer.serialize_newtype_struct(NEWTYPE, &to_text(value).map_err(ser::Error::custom)?)
+    serializer.serialize_newtype_struct(JSON_NEWTYPE, &to_text(value).map_err(ser::Error::custom)?)
 }
 
 /// Deserializes a field marked with `#[serde(with = "duractor::json")]`.
@@ -127,7 +132,7 @@ where
     if deserializer.is_human_readable() {
         return T::deserialize(deserializer);
     }
-    deserializer.deserialize_newtype_struct(NEWTYPE, Text(PhantomData))
+    deserializer.deserialize_newtype_struct(JSON_NEWTYPE, Text(PhantomData))
 }
 
 struct Text<T>(PhantomData<T>);
@@ -146,7 +151,10 @@ impl<'de, T: DeserializeOwned> Visitor<'de> for Text<T> {
 
 /// Encodes a value as JSON, and checks that it can be read back.
 pub(super) fn to_text<T: Serialize + DeserializeOwned>(value: &T) -> Result<String, String> {
-    let is_same = |text: &str| Ok(discriminant(&from_text::<T>(text)?) == discriminant(value));
+    let is_same = |text: &str| {
+        let read = from_text::<T>(text)?;
+        Ok(discriminant(&read) == discriminant(value) && has_same_forms(value, &read))
+    };
     checked_text(&|out| serde_json::to_writer(out, value), &is_same)
 }
 

@@ -289,9 +289,12 @@ impl<E: Handle<C>, C: Command> Envelope for Delivery<E, C> {
             // The reply of a command that has any effect is already encoded.
             Stage::Settled(reply) => encode_reply::<C>(&reply).map_err(AskError::Codec),
             Stage::Encoded(reply) => Ok(reply.unwrap_or_default()),
-            Stage::Rejected(error) => return Some(self.caller.send_error(C::NAME, error)),
+            Stage::Rejected(error) => Err(error),
             _ => return None,
         };
-        Some(self.caller.send_encoded(encoded, Sent::Replied))
+        Some(match encoded {
+            Ok(reply) => self.caller.send_encoded(Ok(reply), Sent::Replied),
+            Err(error) => self.caller.send_error(C::NAME, error),
+        })
     }
 }

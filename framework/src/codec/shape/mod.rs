@@ -14,3 +14,6 @@ mod trace;
 pub(super) mod verify;
 
 pub use self::model::Shape;
+
+/// The name of the newtype around the text of a [`Json`](crate::Json), by which shapes recognize it.
+pub(super) const JSON_NEWTYPE: &str = "duractor::Json";

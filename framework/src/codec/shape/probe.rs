@@ -17,10 +17,10 @@ use serde::de::{
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{
+    JSON_NEWTYPE,
     model::Type,
     samples::{Choices, LENGTHS, NUMBERS, STRINGS},
 };
-use crate::codec::json;
 
 /// A step from a type to one of its parts.
 #[derive(Clone, Copy)]
@@ -248,7 +248,7 @@ impl<'de> Deserializer<'de> for Probe<'_> {
         name: &'static str,
         visitor: V,
     ) -> Result<V::Value, Stop> {
-        let layer = if name == json::NEWTYPE { Layer::Leaf(Type::Json) } else { Layer::Newtype };
+        let layer = if name == JSON_NEWTYPE { Layer::Leaf(Type::Json) } else { Layer::Newtype };
         let next = self.enter(layer, Some(name), type_name::<V>())?;
         visitor.visit_newtype_struct(self.inner(next))
     }

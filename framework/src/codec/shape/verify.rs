@@ -4,7 +4,7 @@
 //! positions than it reads. This module compares the names that a value writes with the type's
 //! shape, which holds the names that it reads. It also counts the value's [levels](nesting).
 
-use std::{any::TypeId, fmt, ops::ControlFlow, sync::LazyLock};
+use std::{any::TypeId, collections::BTreeMap, fmt, ops::ControlFlow, sync::LazyLock};
 
 use dashmap::DashMap;
 use serde::{
@@ -84,7 +84,8 @@ pub(crate) fn verify(
     read_back: &dyn Fn(Inspect<'_>),
 ) -> Checked {
     let Some(shape) = shape_to_check(ty.id, ty.entry) else { return Ok(()) };
-    let walk = |value: &dyn Walked| walk(shape, value, depth, has_failed);
+    let goal = if has_failed { Goal::Explain } else { Goal::Check };
+    let walk = |value: &dyn Walked| walk(shape, value, depth, goal).map(|found| found.foreign);
     // A variant that is unknown to the reader was either skipped, or renamed in one direction only.
     let mut foreign = walk(value)?;
     let Some(&first) = foreign.first() else { return Ok(()) };
@@ -100,26 +101,59 @@ pub(crate) fn verify(
     )))
 }
 
+static UNKNOWN: LazyLock<Shape> = LazyLock::new(Shape::unknown);
+
 /// Returns whether a value has more than `depth` levels.
 pub(crate) fn is_deeper_than(value: &dyn Walked, depth: usize) -> bool {
-    static UNKNOWN: LazyLock<Shape> = LazyLock::new(Shape::unknown);
-    matches!(walk(&UNKNOWN, value, depth, false), Err(Mismatch::TooDeep))
+    matches!(walk(&UNKNOWN, value, depth, Goal::Check), Err(Mismatch::TooDeep))
 }
 
-/// Checks a value against a shape. Returns the variants whose names the type does not read.
+/// Returns whether a value that was read back from JSON has the untagged variants of the original.
+///
+/// Serde does not name such a variant, so it shows only in the [forms](Forms) of the parts. A value
+/// that loses information has fewer of some form, but one with another variant also has more of
+/// another. Counts do not depend on the order of a map or set.
+pub(crate) fn has_same_forms(written: &dyn Walked, read: &dyn Walked) -> bool {
+    let count = |value: &dyn Walked| walk(&UNKNOWN, value, usize::MAX, Goal::Count);
+    let (Ok(written), Ok(read)) = (count(written), count(read)) else { return true };
+    let has_more = |a: &Forms, b: &Forms| a.iter().any(|(form, n)| b.get(form) < Some(n));
+    !(has_more(&written.forms, &read.forms) && has_more(&read.forms, &written.forms))
+}
+
+/// How often a value contains each *form*: a primitive type, a kind of collection, the name of an
+/// enum or field, or a struct or tuple with its number of fields. Null is no form.
+type Forms = BTreeMap<(usize, Name), usize>;
+
+/// The purpose of a walk.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Goal {
+    Check,
+    /// Finding the reason why a value could not be serialized.
+    Explain,
+    /// Counting the forms of a value as it is written to JSON.
+    Count,
+}
+
+/// What a walk has found.
+#[derive(Default)]
+struct Findings {
+    /// The variants written whose names the type does not read.
+    foreign: Vec<Name>,
+    forms: Forms,
+}
+
+/// Checks a value against a shape.
 fn walk(
     shape: &'static Shape,
     value: &dyn Walked,
     depth: usize,
-    has_failed: bool,
-) -> Result<Vec<Name>, Mismatch> {
-    let mut walked = Ok(Vec::new());
+    goal: Goal,
+) -> Result<Findings, Mismatch> {
+    let mut walked = Err(Mismatch::TooDeep);
     nesting::retry(&mut |stack| {
-        let mut walk = Walk { shape, has_failed, stack, had_stack: true, foreign: Vec::new() };
-        walked = match value.walk(&mut walk, depth) {
-            Ok(()) => Ok(walk.foreign),
-            Err(mismatch) => Err(mismatch),
-        };
+        let mut walk = Walk { shape, goal, stack, had_stack: true, found: Findings::default() };
+        let checked = value.walk(&mut walk, depth);
+        walked = checked.map(|()| walk.found);
         walk.had_stack
     });
     walked
@@ -140,12 +174,11 @@ fn shape_to_check(id: TypeId, entry: Entry) -> Option<&'static Shape> {
 
 pub(crate) struct Walk {
     shape: &'static Shape,
-    has_failed: bool,
+    goal: Goal,
     stack: Stack,
     /// Whether the stack was large enough.
     had_stack: bool,
-    /// The variants written whose names the type does not read.
-    foreign: Vec<&'static str>,
+    found: Findings,
 }
 
 impl Walk {
@@ -169,10 +202,17 @@ impl Walk {
     ) -> ControlFlow<Checked, Value<'_>> {
         ControlFlow::Break(match self.shape.resolve(ty) {
             Type::Any => Err(not_self_describing(name)),
-            Type::Json if !self.has_failed => Ok(()),
+            Type::Json if self.goal != Goal::Explain => Ok(()),
             _ if !self.has_stack() => Err(Mismatch::TooDeep),
             ty => return ControlFlow::Continue(Value { walk: self, ty, levels }),
         })
+    }
+
+    #[inline]
+    fn count(&mut self, form: Name, fields: usize) {
+        if self.goal == Goal::Count {
+            *self.found.forms.entry((fields, form)).or_default() += 1;
+        }
     }
 
     #[inline]
@@ -208,8 +248,9 @@ impl<'a> Value<'a> {
     }
 
     /// Checks the name of a variant, and returns the serializer for its contents.
-    fn variant(self, name: &str, index: u32, variant: &'static str) -> Result<Self, Mismatch> {
+    fn variant(self, name: Name, index: u32, variant: Name) -> Result<Self, Mismatch> {
         let Self { walk, ty, levels } = self.enter()?;
+        walk.count(name, 0);
         let Type::Enum(variants) = ty else { return Ok(Self { walk, ty: &Type::Unknown, levels }) };
         let read = variants.get(index as usize);
         match read {
@@ -221,7 +262,7 @@ impl<'a> Value<'a> {
                      is skipped; move the variants with `#[serde(skip)]` to the end of the enum"
                 )));
             }
-            _ => walk.foreign.push(variant),
+            _ => walk.found.foreign.push(variant),
         }
         let ty = read.map_or(&Type::Unknown, |read| &read.ty);
         Ok(Self { walk, ty, levels })
@@ -235,6 +276,7 @@ impl<'a> Value<'a> {
 macro_rules! primitives {
     ($($serialize:ident $ty:ty,)*) => {$(
         fn $serialize(self, _: $ty) -> Checked {
+            self.walk.count(stringify!($ty), 0);
             Ok(())
         }
     )*};
@@ -256,14 +298,17 @@ impl<'a> Serializer for Value<'a> {
         serialize_u8 u8, serialize_u16 u16, serialize_u32 u32, serialize_u64 u64,
         serialize_i8 i8, serialize_i16 i16, serialize_i32 i32, serialize_i64 i64,
         serialize_u128 u128, serialize_i128 i128, serialize_f32 f32, serialize_f64 f64,
-        serialize_unit_struct Name,
     }
 
     fn is_human_readable(&self) -> bool {
-        false
+        self.walk.goal == Goal::Count
     }
 
     fn collect_str<T: fmt::Display + ?Sized>(self, _: &T) -> Checked {
+        self.serialize_str("")
+    }
+
+    fn serialize_unit_struct(self, _: Name) -> Checked {
         Ok(())
     }
 
@@ -279,7 +324,8 @@ impl<'a> Serializer for Value<'a> {
         self.enter()?.parts("").next(value)
     }
 
-    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: Name, value: &T) -> Checked {
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, name: Name, value: &T) -> Checked {
+        self.walk.count(name, 0);
         self.walk.value(self.ty, self.levels, value)
     }
 
@@ -298,6 +344,7 @@ impl<'a> Serializer for Value<'a> {
     }
 
     fn serialize_seq(self, _: Option<usize>) -> Started<'a> {
+        self.walk.count("[]", 0);
         Ok(self.enter()?.parts(""))
     }
 
@@ -320,7 +367,10 @@ impl<'a> Serializer for Value<'a> {
     }
 
     fn serialize_map(self, len: Option<usize>) -> Started<'a> {
-        len.ok_or_else(|| not_self_describing("#[serde(flatten)]"))?;
+        if len.is_none() && self.walk.goal != Goal::Count {
+            return Err(not_self_describing("#[serde(flatten)]"));
+        }
+        self.walk.count("{}", 0);
         Ok(self.enter()?.parts(""))
     }
 
@@ -369,7 +419,8 @@ impl Parts<'_> {
     }
 
     /// Checks that a field is written at the position from which it is read.
-    fn check_name(&self, name: &str) -> Checked {
+    fn check_name(&mut self, name: Name) -> Checked {
+        self.walk.count(name, 0);
         let Type::Struct(fields) = self.ty else { return Ok(()) };
         let is_it = |field: &Member| field.is_named(name);
         match fields.get(self.at) {
@@ -380,7 +431,10 @@ impl Parts<'_> {
         }
     }
 
-    fn check_count(&self) -> Checked {
+    fn check_count(self) -> Checked {
+        if !self.name.is_empty() {
+            self.walk.count(self.name, self.at);
+        }
         let read = match self.ty {
             Type::Tuple(items) => items.len(),
             Type::Struct(fields) => fields.len(),
@@ -390,6 +444,18 @@ impl Parts<'_> {
             return Ok(());
         }
         Err(self.shifted(&format!("{} fields are written, but {read} are read", self.at)))
+    }
+
+    /// Checks a field that `skip_serializing_if` omits.
+    fn skip(&mut self, name: Name) -> Checked {
+        if self.walk.goal == Goal::Count {
+            self.walk.count(name, 0);
+            self.at += 1;
+            return Ok(());
+        }
+        Err(self.shifted(&format!(
+            "`skip_serializing_if` omits field `{name}`, which shifts the later fields"
+        )))
     }
 
     #[cold]
@@ -434,9 +500,7 @@ macro_rules! structs {
             }
 
             fn skip_field(&mut self, name: Name) -> Checked {
-                Err(self.shifted(&format!(
-                    "`skip_serializing_if` omits field `{name}`, which shifts the later fields"
-                )))
+                self.skip(name)
             }
 
             fn end(self) -> Checked {

@@ -130,8 +130,8 @@ async fn reply_that_cannot_be_sent_fails_before_the_command_takes_effect() {
     // A caller on the owner needs no encoding, and a retry learns the truth.
     assert_eq!(owner.ask(Pay(1)).request_id(request("r")).await.unwrap().len(), 1);
     let error = owner.ask(Pay(1)).request_id(request("r")).await.unwrap_err();
-    assert!(matches!(error, AskError::RequestIdReused(_)), "{error}");
-    assert_mentions(&error.to_string(), &["was already executed"]);
+    assert!(matches!(error, AskError::AlreadyExecuted { .. }), "{error}");
+    assert_eq!(error.commit_status(), CommitStatus::Unknown);
     assert_eq!(owner.ask(Count).await.unwrap(), 1);
 }
 
