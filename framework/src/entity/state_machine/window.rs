@@ -4,6 +4,10 @@
 //! kept until they reach `dedup_min_age`: with their replies while the window is small, and as
 //! [`fingerprints`] beyond that. No request is evicted early. A window that has reached
 //! `dedup_max_ids` reports that it is full, and the entity accepts no new request id.
+//!
+//! If the large replies of the newest requests alone take too much memory, the oldest of them are
+//! replaced with empty ones, also in snapshots. A release that does not know this cannot decode
+//! such a reply, so it too reports that the request was executed.
 
 mod fingerprints;
 
@@ -19,12 +23,15 @@ use serde::{Deserialize, Serialize};
 use self::fingerprints::{Fingerprints, fingerprint, is_chunk};
 use crate::entity::settings::EntitySettings;
 
-/// The memory above which surplus requests are reduced to fingerprints.
+/// The memory above which surplus requests are reduced to fingerprints, and the limit for all large
+/// replies.
 const REPLY_BYTES: usize = 4 << 20;
 /// The memory that is freed at a time, so that fingerprints are added in groups.
 const REDUCE_BYTES: usize = 64 << 10;
 /// The approximate memory of a request in addition to its id and reply.
 const OVERHEAD_BYTES: usize = 128;
+/// The size up to which a reply is kept as long as its request. Dropping it would save little.
+const SMALL_REPLY_BYTES: usize = 128;
 /// A window of up to this many requests never delays a snapshot.
 const SMALL: usize = 1000;
 
@@ -36,12 +43,18 @@ pub(crate) struct CompletedRequest {
     pub(crate) seq: Seq,
     /// When the request took effect.
     pub(crate) at: Timestamp,
+    /// Empty if the reply is no longer kept.
     pub(crate) reply: Bytes,
 }
 
 impl CompletedRequest {
     fn bytes(&self) -> usize {
         self.id.as_str().len() + self.reply.len() + OVERHEAD_BYTES
+    }
+
+    /// Returns the size of the reply if it is large, and otherwise 0.
+    fn large_bytes(&self) -> usize {
+        if self.reply.len() > SMALL_REPLY_BYTES { self.reply.len() } else { 0 }
     }
 }
 
@@ -68,6 +81,10 @@ struct Inner {
     dropped: u64,
     /// The approximate memory of the requests in the queue.
     bytes: usize,
+    /// The size of the large replies in the queue.
+    large_bytes: usize,
+    /// No request before this position has a large reply.
+    first_large: u64,
     /// Requests that are older than those in the queue.
     fingerprints: Fingerprints,
 }
@@ -86,8 +103,10 @@ impl DedupWindow {
         };
         let position = usize::try_from(position.checked_sub(inner.dropped)?).ok()?;
         let replied = inner.queue.get(position)?;
-        (replied.at >= oldest(now, settings.dedup_age))
-            .then(|| Remembered::Reply(replied.reply.clone()))
+        (replied.at >= oldest(now, settings.dedup_age)).then(|| match replied.reply.is_empty() {
+            true => Remembered::Executed,
+            false => Remembered::Reply(replied.reply.clone()),
+        })
     }
 
     /// Adds a request, and evicts those that have expired as of its time.
@@ -104,6 +123,7 @@ impl DedupWindow {
         inner.push(replied);
         inner.expire(now, settings);
         inner.reduce(settings);
+        inner.drop_replies();
     }
 
     /// Adds an entry of a snapshot, as [`iter`](Self::iter) returned it.
@@ -112,7 +132,12 @@ impl DedupWindow {
             return;
         }
         let inner = self.inner.get_or_insert_default();
-        if is_chunk(&stored) { inner.fingerprints.restore(stored) } else { inner.push(stored) }
+        if is_chunk(&stored) {
+            inner.fingerprints.restore(stored)
+        } else {
+            inner.push(stored)
+        }
+        inner.drop_replies();
     }
 
     /// Evicts the surplus requests that have reached the minimum age.
@@ -161,6 +186,7 @@ impl Inner {
         let position = self.dropped + self.queue.len() as u64;
         self.positions.insert(replied.id.clone(), position);
         self.bytes += replied.bytes();
+        self.large_bytes += replied.large_bytes();
         self.queue.push_back(replied);
     }
 
@@ -174,6 +200,7 @@ impl Inner {
         }
         self.dropped += 1;
         self.bytes -= first.bytes();
+        self.large_bytes -= first.large_bytes();
         is_current.then_some(first)
     }
 
@@ -214,6 +241,22 @@ impl Inner {
         if !hashes.is_empty() {
             self.fingerprints.add(&hashes, newest);
         }
+    }
+
+    /// Drops the oldest large replies until the rest are within the limit. The newest request keeps
+    /// its reply, whatever the size.
+    fn drop_replies(&mut self) {
+        let mut at = self.first_large.saturating_sub(self.dropped) as usize;
+        while self.large_bytes > REPLY_BYTES && at + 1 < self.queue.len() {
+            let freed = self.queue[at].large_bytes();
+            if freed > 0 {
+                self.queue[at].reply = Bytes::new();
+                self.bytes -= freed;
+                self.large_bytes -= freed;
+            }
+            at += 1;
+        }
+        self.first_large = self.dropped + at as u64;
     }
 }
 

@@ -1,0 +1,155 @@
+//! Replies that are large, or that their encoding does not preserve.
+
+use duractor::{decode_reply, encode_reply};
+
+use crate::common::*;
+
+/// A reply that cannot be serialized.
+#[derive(Debug, Deserialize)]
+struct Bomb;
+
+impl Serialize for Bomb {
+    fn serialize<S: serde::Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {
+        panic!("injected panic")
+    }
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[serde(untagged)]
+enum Untagged {
+    Small(u32),
+    Large(u64),
+    Point { x: u8 },
+    Labelled { x: u8, label: String },
+}
+
+commands! {
+    /// Replies with this many bytes, after an event or else after a timer.
+    struct Talk { bytes: usize, writes: bool } -> Bytes;
+    struct Explode -> Bomb;
+    struct Ambiguous -> Result<Vec<Untagged>, ()>;
+}
+
+struct Speaker;
+
+impl EventSourced for Speaker {
+    const KIND: &'static str = "speaker";
+    type State = ();
+    type Event = Moved;
+    type Commands = (Talk, Explode, Ambiguous);
+
+    fn apply((): &mut (), _: &Moved) {}
+
+    fn settings(&self) -> EntitySettings {
+        EntitySettings::default().snapshot_every(70).keep_snapshots(1).delete_events(true)
+    }
+}
+
+handler!(Speaker, Talk, |(), talk, _| {
+    let reply = vec![7; talk.bytes].into();
+    match talk.writes {
+        true => Self::persist(Moved::Added { by: 1 }).reply_with(reply),
+        false => Effect::nothing().cancel_timer("none").reply_with(reply),
+    }
+});
+handler!(Speaker, Explode, |(), _, _| Effect::reply(Bomb));
+handler!(Speaker, Ambiguous, |(), _, _| {
+    Self::persist(Moved::Added { by: 1 }).reply_with(Ok(vec![Untagged::Large(3)]))
+});
+
+fn speaker(node: &Node) -> EntityRef<Speaker> {
+    node.entity("one").unwrap()
+}
+
+/// Cause: the latest `dedup_count` requests kept their replies, however large. Consequence: 700
+/// replies of 100 kB exceeded the limit of a snapshot, so none was saved any more. Fix: the oldest
+/// large replies are dropped, and their request ids stay.
+#[tokio::test(start_paused = true)]
+async fn remembered_replies_are_bounded_by_bytes() {
+    const LIMIT: usize = (4 << 20) + 20_000;
+    for (count, writes) in [(70, true), (700, true), (700, false)] {
+        let (world, clock) = (World::new(), Arc::new(ManualClock::default()));
+        let start = || world.builder().env(env_with(clock.clone())).register(Speaker).start();
+        let talk = async |node: &Node, n: u64| {
+            let talk = Talk { bytes: if n == 0 { 10 } else { 100_000 }, writes };
+            speaker(node).ask(talk).request_id(request(&n.to_string())).await
+        };
+        let mut node = start().await.unwrap();
+        for n in 0..count {
+            talk(&node, n).await.unwrap();
+        }
+        if writes {
+            sleep(millis(10)).await;
+            let saved = world.snapshots.load(speaker(&node).id(), Criteria::ALL).await;
+            let saved = saved.unwrap().unwrap();
+            assert_eq!(saved.seq, seq(count));
+            assert!(saved.state.len() < LIMIT, "{} bytes", saved.state.len());
+            node.kill().await;
+            node = start().await.unwrap();
+        }
+        clock.0.store(23 * 3_600_000, SeqCst);
+        let mut kept = 0;
+        for n in 0..count {
+            match talk(&node, n).await {
+                Ok(reply) => kept += reply.len(),
+                Err(AskError::AlreadyExecuted { .. }) if 0 < n && n < count - 40 => {}
+                Err(error) => panic!("request {n}: {error}"),
+            }
+        }
+        assert!(kept < LIMIT, "{kept} bytes");
+        finish(node).await;
+    }
+}
+
+/// Cause: only a reply that was an untagged enum itself was checked, and not one that contained
+/// it. Consequence: a remote caller or a duplicate got another variant. Fix: the whole value is
+/// compared with the one that is read back.
+#[tokio::test(start_paused = true)]
+async fn reply_never_changes_its_variant() {
+    let sent = |value| {
+        let bytes = encode_reply::<Ambiguous>(&Ok(vec![Untagged::Small(1), value]))?;
+        Ok::<_, CodecError>(decode_reply::<Ambiguous>(&bytes)?.unwrap().remove(1))
+    };
+    assert_err_contains(sent(Untagged::Large(3)), "another variant");
+    assert_err_contains(sent(Untagged::Labelled { x: 1, label: "a".into() }), "another variant");
+    assert_eq!(sent(Untagged::Large(1 << 40)), Ok(Untagged::Large(1 << 40)));
+    assert_eq!(sent(Untagged::Point { x: 1 }), Ok(Untagged::Point { x: 1 }));
+
+    let two = MockCluster::start(2, millis(5), |node, _| node.register(Speaker)).await.led().await;
+    assert_commit_status!(speaker(&two.nodes[1]).ask(Ambiguous).await, None);
+    let ask = || speaker(&two.nodes[0]).ask(Ambiguous).request_id(request("r"));
+    assert_eq!(ask().await.unwrap(), Ok(vec![Untagged::Large(3)]));
+    assert_err!(ask().await, AskError::AlreadyExecuted { .. });
+    let other = speaker(&two.nodes[0]).ask(Explode).request_id(request("r"));
+    assert_err!(other.await, AskError::RequestIdReused(_));
+    two.finish().await;
+}
+
+/// A value that only loses information, or whose order changes, has the same variants.
+#[test]
+fn lossy_or_unordered_reply_is_sent() {
+    #[derive(Serialize, Deserialize)]
+    struct Lossy {
+        #[serde(skip_serializing_if = "Option::is_none")]
+        null: Option<serde_json::Value>,
+        #[serde(skip_deserializing)]
+        cache: Vec<u64>,
+        unordered: std::collections::HashMap<u8, serde_json::Value>,
+    }
+    commands! { struct Look -> Lossy; }
+
+    let values = [json!(1), json!(-1), json!(1.0), json!("a"), json!([null, {}])];
+    let unordered = (0..).zip(values).collect();
+    encode_reply::<Look>(&Lossy { null: Some(json!(null)), cache: vec![1], unordered }).unwrap();
+}
+
+/// Cause: the reply to a remote read was encoded outside the guard against panics. Consequence: the
+/// entity was torn down, and the caller got the transient `Lost`. Fix: a panic is an encoding error.
+#[tokio::test(start_paused = true)]
+async fn reply_that_panics_in_serde_is_a_permanent_error() {
+    let two = MockCluster::start(2, millis(5), |node, _| node.register(Speaker)).await.led().await;
+    let error = speaker(&two.nodes[1]).ask(Explode).await.unwrap_err();
+    assert_eq!((error.is_transient(), error.commit_status()), (false, CommitStatus::None));
+    assert_mentions(&error.to_string(), &["injected panic"]);
+    two.finish().await;
+}
