@@ -7,14 +7,18 @@
 //! it is in the journal.
 //!
 //! The coordinator's key is derived from the transaction's request id and entities, so a retry
-//! finds the result of an earlier attempt. At most one attempt per key commits.
+//! finds the result of an earlier attempt. At most one attempt per key commits. Transactions
+//! without a request id use [`shared`] coordinators instead, once every member supports those.
+
+pub(crate) mod shared;
 
 use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
-use duractor_journal::EntityId;
+use duractor_journal::{EntityId, Seq, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use self::shared::{Close, Ledger, Open, SEPARATOR, is_shared};
 use crate::{
     Command, Event,
     entity::{
@@ -23,6 +27,7 @@ use crate::{
         error::AskError,
         event_sourced::EventSourced,
         settings::EntitySettings,
+        txn::TxId,
     },
 };
 
@@ -34,9 +39,13 @@ pub(crate) const REDACTED: &str = "duractor.redacted";
 /// The maximum number of aborted attempts remembered per key. Once it is reached, no attempt
 /// commits.
 const MAX_ABORTED: usize = 1024;
-/// The idle timeout. Each transaction has its own coordinator, which is rarely used again. A
-/// shorter timeout would make nodes sweep for idle entities of all kinds more often.
+/// The idle timeout. A transaction's own coordinator is rarely used again. A shorter timeout would
+/// make nodes sweep for idle entities of all kinds more often.
 const IDLE: Duration = Duration::from_secs(4);
+/// The number of events between the snapshots of a shared coordinator.
+const SNAPSHOT_EVERY: u64 = 512;
+/// The mailbox capacity. A shared coordinator serves a whole shard.
+const MAILBOX: usize = 16_384;
 
 pub(crate) struct Coordinator;
 
@@ -46,7 +55,8 @@ pub(crate) struct Coordinator;
 ///
 /// Returns an error if `id` is not a valid entity key.
 pub(crate) fn coordinator(id: &str) -> Result<EntityId, AskError> {
-    EntityId::new(COORDINATOR, id).map_err(|error| AskError::unencodable(COORDINATOR, error))
+    let key = id.split_once(SEPARATOR).map_or(id, |(key, _)| key);
+    EntityId::new(COORDINATOR, key).map_err(|error| AskError::unencodable(COORDINATOR, error))
 }
 
 /// A participant and the number under which it was prepared. Stored, so the field order must not
@@ -61,12 +71,34 @@ pub(crate) enum Decided {
     /// The attempt will never commit.
     #[event(name = "aborted")]
     Aborted { attempt: u64 },
+    /// A shared coordinator has committed the attempt.
+    #[event(name = "opened")]
+    Opened { tx: TxId, parts: Vec<Prepared>, at: Timestamp },
+    /// Every participant has written the commit.
+    #[event(name = "closed")]
+    Closed { tx: TxId },
+    /// No further attempt with this or a lower number will commit.
+    #[event(name = "fenced")]
+    Fenced { attempt: u64 },
+    /// Open commits up to this attempt number were handed to another driver.
+    #[event(name = "swept")]
+    Swept { attempt: u64, at: Timestamp },
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Decisions {
-    committed: Option<(u64, Vec<Prepared>, Vec<Bytes>)>,
+    committed: Committed,
     aborted: BTreeSet<u64>,
+}
+
+/// What a coordinator has committed. Earlier releases store the first two variants as an `Option`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+enum Committed {
+    #[default]
+    None,
+    /// The attempt number, the participants and their replies.
+    One(u64, Vec<Prepared>, Vec<Bytes>),
+    Shared(Ledger),
 }
 
 /// Requests the commit decision once all participants are prepared.
@@ -112,9 +144,17 @@ pub(crate) struct Redact {
 }
 
 impl Decisions {
-    /// Returns the participants of the committed attempt. An erased one has the kind [`REDACTED`].
+    /// Returns the participants that the state names. An erased one may have the kind
+    /// [`REDACTED`].
     pub(crate) fn participants(&self) -> impl Iterator<Item = &EntityId> {
-        self.committed.iter().flat_map(|(_, parts, _)| parts).map(|(entity, _)| entity)
+        let own = self.one().into_iter().flat_map(|(_, parts, _)| parts);
+        own.chain(self.ledger().parts()).map(|(entity, _)| entity)
+    }
+
+    /// Returns the committed attempt of a transaction's own coordinator.
+    fn one(&self) -> Option<(u64, &Vec<Prepared>, &Vec<Bytes>)> {
+        let Committed::One(attempt, parts, replies) = &self.committed else { return None };
+        Some((*attempt, parts, replies))
     }
 }
 
@@ -122,28 +162,33 @@ impl EventSourced for Coordinator {
     const KIND: &'static str = COORDINATOR;
     type State = Decisions;
     type Event = Decided;
-    type Commands = (Commit, Resolve, Inspect, Redact);
+    type Commands = (Commit, Resolve, Inspect, Redact, Open, Close);
 
     fn apply(state: &mut Decisions, event: &Decided) {
         match event {
             Decided::Committed { attempt, parts, replies } => {
-                state.committed = Some((*attempt, parts.clone(), replies.clone()));
+                state.committed = Committed::One(*attempt, parts.clone(), replies.clone());
             }
             Decided::Aborted { attempt } => {
                 state.aborted.insert(*attempt);
             }
+            shared => state.apply_shared(shared),
         }
     }
 
     fn settings(&self) -> EntitySettings {
-        EntitySettings::default().idle_timeout(IDLE)
+        EntitySettings::default().idle_timeout(IDLE).mailbox(MAILBOX).delete_events(true)
+    }
+
+    fn wants_snapshot(&self, state: &Decisions, _: &Decided, revision: Seq) -> bool {
+        matches!(state.committed, Committed::Shared(_)) && revision.0.is_multiple_of(SNAPSHOT_EVERY)
     }
 }
 
 impl Handle<Commit> for Coordinator {
     fn handle(&self, state: &Decisions, commit: Commit, _: &Context) -> Effect<Self, Verdict> {
-        match &state.committed {
-            Some((attempt, ..)) if *attempt == commit.attempt => {
+        match state.one() {
+            Some((attempt, ..)) if attempt == commit.attempt => {
                 return Effect::reply(Verdict::Committed);
             }
             Some((.., replies)) => return Effect::reply(Verdict::Another(replies.clone())),
@@ -162,10 +207,13 @@ impl Handle<Commit> for Coordinator {
 }
 
 impl Handle<Resolve> for Coordinator {
-    fn handle(&self, state: &Decisions, resolve: Resolve, _: &Context) -> Effect<Self, bool> {
+    fn handle(&self, state: &Decisions, resolve: Resolve, cx: &Context) -> Effect<Self, bool> {
+        if is_shared(cx.id()) {
+            return state.ledger().resolve(resolve);
+        }
         let Resolve { attempt, entity, number } = resolve;
-        match &state.committed {
-            Some((committed, parts, _)) if *committed == attempt => {
+        match state.one() {
+            Some((committed, parts, _)) if committed == attempt => {
                 // A different number belongs to a late prepare, whose command has already been
                 // executed.
                 return Effect::reply(parts.contains(&(entity, number)));
@@ -182,11 +230,12 @@ impl Handle<Resolve> for Coordinator {
 
 impl Handle<Redact> for Coordinator {
     fn handle(&self, state: &Decisions, redact: Redact, _: &Context) -> Effect<Self, ()> {
-        let (Some((attempt, mut parts, mut replies)), Ok(nobody)) =
-            (state.committed.clone(), EntityId::new(REDACTED, "-"))
+        let (Some((attempt, parts, replies)), Ok(nobody)) =
+            (state.one(), EntityId::new(REDACTED, "-"))
         else {
-            return Effect::reply(());
+            return Effect::persist_all(state.ledger().redact(&redact.erased)).reply_with(());
         };
+        let (mut parts, mut replies) = (parts.clone(), replies.clone());
         for ((entity, _), reply) in parts.iter_mut().zip(&mut replies) {
             if redact.erased.contains(entity) {
                 (*entity, *reply) = (nobody.clone(), Bytes::new());
@@ -203,23 +252,56 @@ impl Handle<Inspect> for Coordinator {
         _: Inspect,
         _: &Context,
     ) -> Effect<Self, Option<Vec<Bytes>>> {
-        Effect::reply(state.committed.as_ref().map(|(.., replies)| replies.clone()))
+        Effect::reply(state.one().map(|(.., replies)| replies.clone()))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::golden;
+    use crate::{encode_reply, golden, golden_command, golden_state};
 
     #[test]
     fn stored_format_is_stable() {
         let entity = EntityId::new("account", "1").unwrap();
         let replies = vec![Bytes::from_static(b"r")];
-        let committed = Decided::Committed { attempt: 7, parts: vec![(entity, 3)], replies };
+        let (parts, tx, at) = (vec![(entity, 3)], tx(), Timestamp(9));
+        let committed = [Decided::Committed { attempt: 7, parts: parts.clone(), replies }];
+        let aborted = [Decided::Aborted { attempt: 7 }];
+        let opened = [Decided::Opened { tx: tx.clone(), parts, at }];
+        let fenced = [Decided::Fenced { attempt: 6 }];
+        let swept = [Decided::Swept { attempt: 5, at }];
         golden::<Decided>(&[
-            (&[committed], "committed", 1, "0701076163636f756e74013103010172"),
-            (&[Decided::Aborted { attempt: 7 }], "aborted", 1, "07"),
+            (&committed, "committed", 1, "0701076163636f756e74013103010172"),
+            (&aborted, "aborted", 1, "07"),
+            (&opened, "opened", 1, "0901076163636f756e74013103017407"),
+            (&[Decided::Closed { tx }], "closed", 1, "017407"),
+            (&fenced, "fenced", 1, "06"),
+            (&swept, "swept", 1, "0905"),
         ]);
+        for (events, bytes) in [
+            (&aborted[..], "000107"),
+            (&committed[..], "010701076163636f756e7401310301017200"),
+            (&[opened, fenced, swept].concat()[..], "020107017401076163636f756e740131030906050900"),
+        ] {
+            let mut state = Decisions::default();
+            events.iter().for_each(|event| Coordinator::apply(&mut state, event));
+            golden_state(&Coordinator, &[(&state, 1, bytes)]);
+        }
+    }
+
+    fn tx() -> TxId {
+        TxId { id: "t".into(), attempt: 7 }
+    }
+
+    #[test]
+    fn messages_of_shared_coordinators_are_stable() {
+        let parts = vec![(EntityId::new("k", "1").unwrap(), 3)];
+        golden_command(&[(&Open { tx: tx(), parts: parts.clone() }, 1, "open:01016b013103017407")]);
+        golden_command(&[(&Close { tx: tx() }, 1, "close:017407")]);
+        let refusal = Err(shared::Refusal { floor: 7, may_be_swept: true });
+        assert_eq!(encode_reply::<Open>(&refusal).unwrap(), &b"\x04open\x01\x01\x07\x01"[..]);
+        let overdue = encode_reply::<Close>(&vec![(tx(), parts)]).unwrap();
+        assert_eq!(overdue, &b"\x05close\x01\x01\x01t\x07\x01\x01k\x011\x03"[..]);
     }
 }

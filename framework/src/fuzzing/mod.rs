@@ -24,7 +24,10 @@ use crate::{
         state_machine::image,
         system_state::Reserved,
         txn::{Decide, DoTogether, Prepare},
-        txn_coordinator::{Commit, Coordinator, Inspect, Resolve},
+        txn_coordinator::{
+            Commit, Coordinator, Inspect, Resolve,
+            shared::{Close, Open},
+        },
     },
     net::link::fuzzing,
 };
@@ -73,6 +76,8 @@ pub fn transaction_step(data: &[u8]) {
         Some((3, payload)) => command::<Commit>(payload),
         Some((4, payload)) => command::<Resolve>(payload),
         Some((5, payload)) => command::<Inspect>(payload),
+        Some((6, payload)) => command::<Open>(payload),
+        Some((7, payload)) => command::<Close>(payload),
         _ => false,
     };
 }

@@ -164,7 +164,7 @@ async fn conflicting_transactions_do_not_wait_for_each_other() {
     for together in [true, false] {
         let (world, node, ref a, ref b) = funded_and_active(together, 10).await;
         let first = start_with_writes_held(&world, transfer(&node, a, b, 4)).await;
-        let second = transfer(&node, b, a, 1).with_generated_request_id().timeout(SECOND).run();
+        let second = transfer(&node, b, a, 1).without_retries().timeout(SECOND).run();
         let second = tokio::spawn(second);
         let third = tokio::spawn(transfer(&node, b, a, 1).run());
         sleep(SECOND / 10).await;
@@ -201,7 +201,7 @@ async fn retry_that_meets_first_attempt_has_unknown_outcome() {
         let (world, node, ref a, ref b) = funded_and_active(together, 10).await;
         let first =
             start_with_writes_held(&world, transfer(&node, a, b, 4).request_id(request("t"))).await;
-        let second = transfer(&node, a, b, 4).request_id(request("t")).with_generated_request_id();
+        let second = transfer(&node, a, b, 4).request_id(request("t")).without_retries();
         assert_commit_status!(second.timeout(SECOND / 20).run().await, Unknown);
         world.journal.release();
         first.await.unwrap().unwrap();
@@ -321,8 +321,8 @@ async fn coordinators_are_passivated_quickly() {
         })
     };
     let (_world, node, ref a, ref b) = funded(false, 100).await;
-    for _ in 0..100 {
-        transfer(&node, a, b, 1).run().await.unwrap();
+    for n in 0..100 {
+        transfer(&node, a, b, 1).request_id(request(&n.to_string())).run().await.unwrap();
     }
     sleep(2 * SECOND).await;
     assert!(active().is_some_and(|active| active >= 1.0));
@@ -397,9 +397,7 @@ async fn invalid_transactions_are_rejected() {
         let error = transaction.run().await.unwrap_err();
         let TransactionError::Failed { entity, error } = error else { panic!("{error}") };
         assert!(error.to_string().contains("timers"), "{error}");
-        if !together {
-            assert_eq!(&entity, b.id());
-        }
+        assert_eq!(&entity, b.id());
         assert_err!(node.transaction().run().await, TransactionError::Invalid { .. });
         let mut twice = node.transaction();
         twice.ask(a, Move { by: 1 });
@@ -630,7 +628,7 @@ async fn rejection_is_certain_only_if_no_earlier_attempt_committed() {
     let [a, b] = &funded_purses(node, false, 10).await;
     content(b).await;
     three.group.memory.hold();
-    let run = transfer(node, b, a, 1).request_id(request("t")).with_generated_request_id();
+    let run = transfer(node, b, a, 1).request_id(request("t")).without_retries();
     let running = tokio::spawn(run.timeout(SECOND).run());
     sleep(SECOND / 10).await;
     // One entity has vetoed. Let the other's write through, and block all reads.
@@ -785,4 +783,133 @@ fn paused_or_dropped_caller_runtime_leaves_no_entity_locked() {
             finish(node).await;
         });
     }
+}
+
+/// Cause: on a single shard, every error was attributed to the entity that the transaction was sent
+/// to. Consequence: it named the first participant, whichever had failed. Fix: the shard's owner
+/// reports which one it was.
+#[tokio::test(start_paused = true)]
+async fn failure_names_the_participant_that_failed() {
+    let three = three_nodes().await;
+    for node in &three.nodes[..2] {
+        let [a, b] = &purses(node, true);
+        for (sound, broken) in [(a, b), (b, a)] {
+            let mut transaction = node.transaction();
+            transaction.ask(sound, Move { by: 1 });
+            transaction.ask(broken, Panic {});
+            assert_err!(
+                transaction.run().await,
+                TransactionError::Failed { entity, error: AskError::Crashed { entity: crashed, .. } }
+                    if entity == broken.id() && crashed == entity
+            );
+        }
+    }
+    three.finish().await;
+}
+
+/// Returns the coordinators that a journal lists, and the names of the events that they still have.
+async fn coordinators(journal: &MemoryJournal) -> (Vec<EntityId>, Vec<Arc<str>>) {
+    let (mut ids, mut names) = (Vec::new(), Vec::new());
+    for shard in 0..SHARDS {
+        ids.extend(journal.entities(ShardId(shard), None, 10_000).await.unwrap());
+    }
+    ids.retain(|id| id.kind() == "duractor.transaction");
+    for id in &ids {
+        let records: Vec<_> = journal.replay(id, ReplayRange::ALL).try_concat().await.unwrap();
+        names.extend(records.into_iter().map(|record| record.event.name));
+    }
+    (ids, names)
+}
+
+/// Cause: each transaction had a coordinator of its own, and a journal never forgets an entity.
+/// Consequence: transactions without a request ID left keys and events that nothing would read
+/// again. Fix: they share coordinators, which forget a decision once every participant has it.
+#[tokio::test(start_paused = true)]
+async fn finished_transactions_leave_nothing_behind() {
+    let (world, node, ref a, ref b) = funded(false, 1_000).await;
+    for count in [54, 486] {
+        for _ in 0..count {
+            transfer(&node, a, b, 1).run().await.unwrap();
+        }
+        sleep(SECOND / 10).await;
+        let (ids, events) = coordinators(&world.journal).await;
+        assert_eq!(ids.len(), 1);
+        assert!(events.len() < 600, "{} events", events.len());
+    }
+    let coordinator = &coordinators(&world.journal).await.0[0];
+    let snapshot = world.snapshots.load(coordinator, Criteria::ALL).await.unwrap().unwrap();
+    assert!(snapshot.state.len() < 200, "{} bytes", snapshot.state.len());
+
+    // Without its snapshots, the coordinator is quarantined, and another takes over.
+    node.kill().await;
+    world.snapshots.delete(coordinator, Criteria::ALL).await.unwrap();
+    let node = start(&world).await;
+    let [a, b] = &purses(&node, false);
+    transfer(&node, a, b, 1).run().await.unwrap();
+    assert_eq!((content(a).await, content(b).await), (459, 541));
+    finish(node).await;
+}
+
+/// Starts three nodes. The second runs the second of three purses, which are on different shards.
+async fn spread_purses(clock: &Arc<WallClock>) -> (MockCluster, [EntityRef<Purse>; 3]) {
+    let app = |node: NodeBuilder, _| node.env(env_with(clock.clone())).register(Purse::default());
+    let three = MockCluster::start(3, millis(5), app).await.led().await;
+    let [a, b, c] = purses(&three.nodes[0], false);
+    three.move_shard(b.id().shard(SHARDS), 1);
+    a.ask(Move { by: 10 }).await.unwrap().unwrap();
+    transfer(&three.nodes[0], &a, &b, 1).run().await.unwrap();
+    sleep(SECOND / 10).await;
+    (three, [a, b, c])
+}
+
+fn outage() -> Option<JournalError> {
+    Some(JournalError::Unavailable { shard: ShardId(0), reason: "planted".into() })
+}
+
+#[tokio::test(start_paused = true)]
+async fn commit_is_kept_until_the_last_participant_has_it() {
+    let clock = WallClock::starting_at(1_000_000);
+    let (three, [ref a, ref b, ref c]) = spread_purses(&clock).await;
+    let node = &three.nodes[0];
+    let later = async || {
+        clock.ahead_ms.fetch_add(3_600_000, SeqCst);
+        transfer(node, a, c, 1).run().await.unwrap();
+        sleep(11 * SECOND).await;
+        let (_, events) = coordinators(&three.group.memory).await;
+        let count = |name: &str| events.iter().filter(|it| &***it == name).count();
+        count("opened") - count("closed")
+    };
+    three.views[0].fail_writes(outage());
+    let running = tokio::spawn(transfer(node, a, b, 4).run());
+    sleep(SECOND / 10).await;
+    // The second purse has written its preparation, but cannot write the decision.
+    three.views[1].fail_writes(outage());
+    three.views[0].fail_writes(None);
+    running.await.unwrap().unwrap();
+    assert_eq!([later().await, later().await], [1, 1]);
+    three.views[1].fail_writes(None);
+    assert_eq!(b.ask(Look {}).timeout(30 * SECOND).await.unwrap(), 5);
+    assert_eq!(later().await, 0, "a later transaction completes what its driver gave up");
+    three.finish().await;
+}
+
+/// The driver's clock is an hour ahead for the first attempt, so the retry must not rely on it.
+#[tokio::test(start_paused = true)]
+async fn attempt_that_a_participant_gave_up_never_commits() {
+    let clock = WallClock::starting_at(1_000_000);
+    let (three, [ref a, ref b, _]) = spread_purses(&clock).await;
+    clock.ahead_ms.store(3_600_000, SeqCst);
+    three.views[1].fail_writes(outage());
+    let running = tokio::spawn(transfer(&three.nodes[1], a, b, 4).timeout(60 * SECOND).run());
+    sleep(SECOND / 10).await;
+    // Both purses prepare, but the driver no longer reaches the coordinator.
+    three.cut(0, 1);
+    three.cut(1, 2);
+    three.views[1].fail_writes(None);
+    clock.ahead_ms.store(0, SeqCst);
+    assert_eq!(a.ask(Look {}).timeout(10 * SECOND).await.unwrap(), 9);
+    three.wires.heal();
+    running.await.unwrap().unwrap();
+    assert_eq!((content(a).await, content(b).await), (5, 5));
+    three.finish().await;
 }

@@ -273,8 +273,9 @@ impl StateMachine {
         });
         let Some(held) = held else {
             // The attempt has already ended here or never began. In the latter case it can no
-            // longer begin and commit.
-            return self.reply(ReplyKind::Repeat, envelope);
+            // longer begin and commit. A coordinator may forget a commit on the strength of this
+            // reply, so it must not come from a deposed owner that has missed the preparation.
+            return self.reply(if commit { ReplyKind::Read } else { ReplyKind::Repeat }, envelope);
         };
         let number = held.number;
         let events = if commit { held.events.clone() } else { Vec::new() };

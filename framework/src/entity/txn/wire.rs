@@ -39,6 +39,9 @@ pub(crate) enum Together {
     Done(Vec<Bytes>),
     /// No command was executed, because of the command at index `part`.
     Stopped { part: u32, reason: Stopped },
+    /// No command was executed, because the one at index `part` failed on `node`. The error is an
+    /// encoded `Rejection`. Needs cluster level 8.
+    Failed { part: u32, node: u64, rejection: Bytes },
 }
 
 /// Reason why one command of a transaction cannot be executed.
@@ -120,5 +123,8 @@ mod tests {
         let reason = Stopped::Conflict;
         let stopped = encode_reply::<DoTogether>(&Together::Stopped { part: 2, reason });
         assert_eq!(&stopped.unwrap()[..], b"\x11duractor.together\x01\x01\x02\x01");
+        let failed = Together::Failed { part: 2, node: 3, rejection: bytes() };
+        let failed = encode_reply::<DoTogether>(&failed);
+        assert_eq!(&failed.unwrap()[..], b"\x11duractor.together\x01\x02\x02\x03\x01r");
     }
 }

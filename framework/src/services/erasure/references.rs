@@ -20,7 +20,7 @@ use crate::{
     entity::{
         error::AskError,
         state_machine::{image, window::DedupWindow},
-        txn_coordinator::{COORDINATOR, Coordinator, REDACTED, Redact},
+        txn_coordinator::{COORDINATOR, Coordinator, REDACTED, Redact, shared::is_shared},
     },
     runtime::{
         actor::detached,
@@ -96,12 +96,13 @@ async fn redact(
         let core = detached::complete(kind, id).await?;
         core.state().typed::<Coordinator>().participants().cloned().collect()
     };
-    let was_redacted = participants.iter().any(|entity| entity.kind() == REDACTED);
+    // The events of a shared coordinator also name participants that its state has forgotten.
+    let has_traces = is_shared(id) || participants.iter().any(|entity| entity.kind() == REDACTED);
     let erased: Vec<_> = participants.into_iter().filter(|it| erased.contains(it)).collect();
     if !erased.is_empty() {
         let tries = (true, deadline(COMMAND_TIMEOUT));
         dispatch::ask(&service.shared, id, &Redact { erased }, tries).await?;
-    } else if !was_redacted {
+    } else if !has_traces {
         return Ok(());
     }
     trim(service, kind, id).await

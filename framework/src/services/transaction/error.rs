@@ -23,7 +23,7 @@ pub enum TransactionError {
     /// was executed, and the transaction can be retried.
     ///
     /// Returned only if the transaction ran out of time or [retries are
-    /// disabled](crate::Transaction::with_generated_request_id).
+    /// disabled](crate::Transaction::without_retries).
     #[error("{entity} is locked by another transaction")]
     Conflict {
         /// The locked entity.

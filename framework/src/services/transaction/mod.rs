@@ -7,8 +7,8 @@
 //! | [`single_shard`] | single-shard transactions: one log entry, written by the shard's owner |
 //! | [`two_phase`] | cross-shard transactions: two-phase commit, decided by a [coordinator](crate::entity::txn_coordinator) |
 //!
-//! The entity side is in `core/transact.rs` and `lifecycle/holding.rs`, and the protocol messages
-//! are in `txn/`. See `docs/guides/transactions.md` for guarantees and limits.
+//! The entity side is in `state_machine/transact.rs` and `actor/txn_lock.rs`, and the protocol
+//! messages are in `txn/`. See `docs/guides/transactions.md` for guarantees and limits.
 
 mod error;
 pub(crate) mod remote;
@@ -34,7 +34,10 @@ use crate::{
         command::{Command, decode_reply},
     },
     entity::{
-        effect::Handle, error::AskError, metadata::Metadata, txn::Part,
+        effect::Handle,
+        error::AskError,
+        metadata::Metadata,
+        txn::{DoTogether, Part},
         txn_coordinator::Coordinator,
     },
     runtime::{
@@ -240,15 +243,22 @@ impl Transaction {
     ///
     /// A conflict with another transaction is returned as [`TransactionError::Conflict`]. The
     /// transaction is not retried either if the entities do not prepare in time.
-    pub fn with_generated_request_id(mut self) -> Self {
+    pub fn without_retries(mut self) -> Self {
         self.plan.once = true;
         self
     }
 
-    /// The former name of [`with_generated_request_id`](Self::with_generated_request_id).
-    #[deprecated(note = "renamed to `with_generated_request_id`")]
+    /// A former name of [`without_retries`](Self::without_retries). It sets no request ID.
+    #[deprecated(note = "this only disables retries and sets no request id; use \
+                         `without_retries`, or `request_id` to make retries safe")]
+    pub fn with_generated_request_id(self) -> Self {
+        self.without_retries()
+    }
+
+    /// A former name of [`without_retries`](Self::without_retries).
+    #[deprecated(note = "this only disables retries; renamed to `without_retries`")]
     pub fn once(self) -> Self {
-        self.with_generated_request_id()
+        self.without_retries()
     }
 
     /// Executes the transaction.
@@ -461,6 +471,7 @@ pub(super) struct TransactionService;
 impl Service for TransactionService {
     fn declare(&self, node: &mut Declarations) {
         node.kind(Coordinator);
+        node.state(two_phase::SharedCoordinators::default());
         // The transaction admits its own commands.
         node.raw_command(
             remote::Transact::NAME,
@@ -468,7 +479,8 @@ impl Service for TransactionService {
             RateLimit::Exempt,
             Box::new(remote::inbound),
         );
-        node.command(ClientAccess::Denied, RateLimit::Counted, single_shard::execute);
+        let together = Box::new(single_shard::inbound);
+        node.raw_command(DoTogether::NAME, ClientAccess::Denied, RateLimit::Counted, together);
     }
 }
 

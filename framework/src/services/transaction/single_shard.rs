@@ -3,10 +3,14 @@
 //! The shard's owner has each entity evaluate its command, appends all proposed writes as one entry
 //! of the shard's log, and reports the outcome to the entities.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+};
 
 use bytes::Bytes;
-use duractor_journal::{AppendBatch, CommitStatus, JournalError, RequestId, ShardId};
+use duractor_journal::{AppendBatch, CommitStatus, JournalError, Member, RequestId, ShardId};
+use futures_util::FutureExt;
 use tokio::{
     sync::oneshot,
     time::{Instant, timeout, timeout_at},
@@ -15,10 +19,13 @@ use tokio::{
 use super::{
     PREPARE_TIMEOUT,
     error::{TransactionError, Veto},
-    transaction_error,
+    failed, transaction_error,
 };
 use crate::{
-    codec::{CodecError, command::decode_reply},
+    codec::{
+        CodecError,
+        command::{Command, decode_reply, encode_reply},
+    },
     entity::{
         envelope::RemoteReply,
         erased_effect::Options,
@@ -26,12 +33,26 @@ use crate::{
         metadata::Metadata,
         txn::{DoTogether, Part, Prepare, Promise, RawStep, Ready, Settled, Stopped, Together},
     },
+    net::framing::{Rejection, unpack},
     runtime::{
         dispatch,
         node_context::{CLAIM_TIMEOUT, NodeContext, Shard, not_claimed},
-        service::Inbound,
     },
+    sharding::router::InboundCommand,
+    support::task::spawn,
 };
+
+/// The cluster level from which every member can decode [`Together::Failed`].
+const FAILED_LEVEL: u16 = 8;
+
+/// The index of the part whose error ended an attempt.
+type FailedPart = Arc<OnceLock<u32>>;
+
+tokio::task_local! {
+    /// The driver that is sending its transaction. If its node owns the shard, [`inbound`] runs in
+    /// the same task and reports the part here, so that the error keeps its type.
+    static DRIVER: (Arc<NodeContext>, FailedPart);
+}
 
 /// Returns the replies of a transaction that committed on a single shard, before a split separated
 /// its entities. Only those entities remember it, so a two-phase commit would execute it again.
@@ -71,20 +92,31 @@ pub(super) async fn ask(
     tries: (bool, Instant),
 ) -> Result<Vec<Bytes>, TransactionError> {
     let command = DoTogether { parts: parts.to_vec(), request_id };
-    let done =
-        dispatch::ask_tracking_attempts(shared, &first.entity, &command, metadata, tries).await;
-    let (together, unknown) = done.map_err(|error| transaction_error(first, error))?;
-    let (part, reason) = match together {
+    let part_at = |part: u32| parts.get(part as usize).unwrap_or(first);
+    let failed_part = FailedPart::default();
+    let asked = dispatch::ask_tracking_attempts(shared, &first.entity, &command, metadata, tries);
+    let done = DRIVER.scope((shared.clone(), failed_part.clone()), asked).await;
+    let culprit = failed_part.get().copied().map_or(first, part_at);
+    let (together, unknown) = done.map_err(|error| transaction_error(culprit, error))?;
+    let error = match together {
         Together::Done(replies) => return Ok(replies),
-        Together::Stopped { part, reason } => (part, reason),
-    };
-    let entity = parts.get(part as usize).unwrap_or(first).entity.clone();
-    let error = match reason {
-        Stopped::Vetoed(reply) => TransactionError::Vetoed(Veto { entity, reply }),
-        Stopped::Conflict | Stopped::UnderWay => TransactionError::Conflict { entity },
-        Stopped::Failed(reason) => {
-            let error = AskError::NotTogether { entity: entity.clone(), reason };
-            TransactionError::Failed { entity, error }
+        Together::Stopped { part, reason } => {
+            let entity = part_at(part).entity.clone();
+            match reason {
+                Stopped::Vetoed(reply) => TransactionError::Vetoed(Veto { entity, reply }),
+                Stopped::Conflict | Stopped::UnderWay => TransactionError::Conflict { entity },
+                Stopped::Failed(reason) => {
+                    failed(part_at(part), AskError::NotTogether { entity, reason })
+                }
+            }
+        }
+        Together::Failed { part, node, rejection } => {
+            let (part, node) = (part_at(part), Member::from_u64(node));
+            let error = unpack::<Rejection>(&rejection)
+                .map_or_else(AskError::malformed::<DoTogether>, |it| {
+                    it.ask_error(node, &part.entity, &part.command, &shared.map.get())
+                });
+            failed(part, error)
         }
     };
     // An earlier attempt that got no reply may still commit, whatever stopped this one.
@@ -101,10 +133,36 @@ enum Vote {
     Failed(AskError),
 }
 
-/// Executes a transaction that arrived at the shard's owner.
-pub(super) async fn execute(inbound: Inbound<DoTogether>) -> Result<Together, AskError> {
-    let Inbound { ref shared, shard, options, command, .. } = inbound;
-    let DoTogether { parts, request_id } = command;
+/// Answers a transaction that arrived at the shard's owner.
+pub(super) fn inbound(shared: Arc<NodeContext>, inbound: InboundCommand) {
+    let InboundCommand { entity, version, payload, options, reply, .. } = inbound;
+    // An in-memory transport may run another node's code in the driver's task.
+    let local = DRIVER.try_with(|(node, part)| Arc::ptr_eq(node, &shared).then(|| part.clone()));
+    let local = local.ok().flatten();
+    let answer = async move {
+        let command = DoTogether::decode(version, &payload).map_err(AskError::Codec)?;
+        let failed_part = local.clone().unwrap_or_default();
+        let done = execute(&shared, shared.map.of(&entity), command, options, &failed_part).await;
+        let remote = shared.router.as_ref().filter(|_| local.is_none());
+        let together = match (done, failed_part.get(), remote) {
+            (Err(error), Some(&part), Some(router)) if shared.check_level(FAILED_LEVEL).is_ok() => {
+                let rejection = postcard::to_stdvec(&Rejection::from(&error)).map_err(|_| error)?;
+                Together::Failed { part, node: router.me().to_u64(), rejection: rejection.into() }
+            }
+            (done, ..) => done?,
+        };
+        encode_reply::<DoTogether>(&together).map_err(AskError::Codec)
+    };
+    spawn(async move { reply.send(answer.await) }.boxed());
+}
+
+async fn execute(
+    shared: &Arc<NodeContext>,
+    shard: ShardId,
+    DoTogether { parts, request_id }: DoTogether,
+    options: Options,
+    failed_part: &FailedPart,
+) -> Result<Together, AskError> {
     let request_id = request_id.as_deref().map(RequestId::new).transpose();
     let request_id = request_id.map_err(AskError::malformed::<DoTogether>)?;
     let deadline = options.deadline.unwrap_or_else(Instant::now);
@@ -129,7 +187,7 @@ pub(super) async fn execute(inbound: Inbound<DoTogether>) -> Result<Together, As
         };
         voted.push(response);
     }
-    write(shared, &parts, voted, (options.request_id.is_some(), deadline)).await
+    write(shared, &parts, voted, (options.request_id.is_some(), deadline), failed_part).await
 }
 
 /// Answers for a transaction whose entities a split has separated. It is done if an entity of this
@@ -237,6 +295,7 @@ async fn write(
     parts: &[Part],
     voted: Vec<Vote>,
     (may_repeat, deadline): (bool, Instant),
+    failed_part: &FailedPart,
 ) -> Result<Together, AskError> {
     let before = voted.iter().any(|voted| matches!(voted, Vote::Repeat(_)));
     // An error that leaves the outcome unknown takes precedence over a rejection.
@@ -244,7 +303,7 @@ async fn write(
     let mut readies = Vec::new();
     let mut replies = Vec::new();
     for (place, voted) in voted.into_iter().enumerate() {
-        let stop = |reason| Ok(Together::Stopped { part: place as u32, reason });
+        let part = place as u32;
         match voted {
             Vote::Repeat(reply) => replies.push(reply),
             // The entity did not veto the committed run, and this reply would be mistaken for a
@@ -252,7 +311,7 @@ async fn write(
             Vote::Stopped(Stopped::Vetoed(_)) if before => replies.push(Bytes::new()),
             Vote::Stopped(Stopped::UnderWay) => {
                 let reason = "an earlier attempt of the transaction is still in progress";
-                open.get_or_insert(outcome_unknown(shared, parts, reason));
+                open.get_or_insert((part, Err(outcome_unknown(shared, parts, reason))));
             }
             // The transaction is one log entry, so all of it committed. This entity has forgotten
             // the request and its reply.
@@ -265,17 +324,17 @@ async fn write(
                 readies.push((batch, settle, reply_result));
             }
             Vote::Stopped(reason) => {
-                stopped.get_or_insert(stop(reason));
+                stopped.get_or_insert((part, Ok(Together::Stopped { part, reason })));
             }
             Vote::Failed(error) if may_repeat && !checked_duplicate(&error) => {
-                open.get_or_insert(without_effect(error));
+                open.get_or_insert((part, Err(without_effect(error))));
             }
             Vote::Failed(error) => {
-                stopped.get_or_insert(Err(without_effect(error)));
+                stopped.get_or_insert((part, Err(without_effect(error))));
             }
         }
     }
-    if let Some(stopped) = open.map(Err).or(stopped) {
+    if let Some((part, stopped)) = open.or(stopped) {
         readies.into_iter().for_each(|(_, settle, _)| settle.settle(Settled::Aborted));
         return match before {
             true => {
@@ -284,7 +343,11 @@ async fn write(
                 );
                 Err(outcome_unknown(shared, parts, &reason))
             }
-            false => stopped,
+            false => stopped.inspect_err(|error| {
+                if is_of_participant(error) {
+                    failed_part.get_or_init(|| part);
+                }
+            }),
         };
     }
     let mut batches: Vec<AppendBatch> = Vec::new();
@@ -327,6 +390,18 @@ async fn write(
         });
     }
     Ok(Together::Done(replies))
+}
+
+/// Returns whether an error concerns one entity. The router must see the others, to retry them.
+fn is_of_participant(error: &AskError) -> bool {
+    let is_of_owner = matches!(
+        error,
+        AskError::NotOwner { .. }
+            | AskError::Unavailable { .. }
+            | AskError::ShuttingDown
+            | AskError::NodeFailed { .. }
+    );
+    !is_of_owner && error.commit_status() == CommitStatus::None
 }
 
 type Waiting = (bool, crate::entity::txn::Settle, oneshot::Receiver<Result<Bytes, AskError>>);

@@ -20,12 +20,21 @@
 //! with a new number. The coordinator records the committed numbers and aborts any other, so no
 //! command is executed twice, however long a message is delayed.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use bytes::Bytes;
-use duractor_journal::CommitStatus;
+use duractor_journal::{CommitStatus, EntityId};
 use futures_util::future::join_all;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep, timeout},
+};
 
 use super::{
     PREPARE_TIMEOUT,
@@ -37,7 +46,10 @@ use crate::{
         error::AskError,
         metadata::Metadata,
         txn::{Decide, Part, Prepare, Promise, Stopped, TxId},
-        txn_coordinator::{Commit, Inspect, Verdict, coordinator},
+        txn_coordinator::{
+            Commit, Inspect, Prepared, Verdict, coordinator,
+            shared::{Close, Open, OpenCommit, Refusal, SHARED_LEVEL, is_shared, shared_id},
+        },
     },
     runtime::{dispatch, node_context::NodeContext},
     support::task::spawn,
@@ -56,17 +68,38 @@ const LINGER: Duration = Duration::from_millis(100);
 /// Delay before resending the decision to an entity that was not reached.
 const NOTIFY_RETRY_DELAY: Duration = Duration::from_millis(100);
 
+/// What a node has learned from shared coordinators.
+#[derive(Default)]
+pub(super) struct SharedCoordinators {
+    /// The highest floor. It is ahead of this node's clock only if clocks differ.
+    floor: AtomicU64,
+    /// How often a coordinator was quarantined.
+    generation: AtomicU64,
+}
+
+/// Returns the identifier of a new attempt, which selects its coordinator.
+fn new_attempt(shared: &NodeContext, first: &EntityId, id: Option<String>) -> TxId {
+    let random = shared.env.entropy.next_u64();
+    if id.is_some() || shared.check_level(SHARED_LEVEL).is_err() {
+        let fresh = || format!("{:016x}{random:016x}", shared.env.entropy.next_u64());
+        return TxId { id: id.unwrap_or_else(fresh), attempt: random };
+    }
+    let (map, known) = (shared.map.get(), shared.state::<SharedCoordinators>());
+    // On a participant's shard, the coordinator adds no shard that must be available.
+    let id = shared_id(&map, map.of(first), known.generation.load(Relaxed), random);
+    let above_floor = known.floor.load(Relaxed).saturating_add(1);
+    TxId { id, attempt: shared.env.clock.now().0.max(above_floor) }
+}
+
 pub(super) async fn run(
     shared: &Arc<NodeContext>,
-    parts: &Arc<[Part]>,
+    parts: &[Part],
     id: Option<String>,
     metadata: &Metadata,
     deadline: Instant,
 ) -> Result<Vec<Bytes>, TransactionError> {
-    let attempt = shared.env.entropy.next_u64();
-    let fresh = || format!("{:016x}{attempt:016x}", shared.env.entropy.next_u64());
     let may_repeat = id.is_some();
-    let tx = TxId { id: id.unwrap_or_else(fresh), attempt };
+    let tx = new_attempt(shared, &parts[0].entity, id);
     if may_repeat && let Some(replies) = committed_replies(shared, parts, &tx, deadline).await? {
         return Ok(replies);
     }
@@ -74,7 +107,7 @@ pub(super) async fn run(
     let done = match prepare(shared, parts, &tx, may_repeat, metadata, until).await {
         Ok(promised) => commit(shared, parts, tx.clone(), promised, deadline).await,
         Err(error) => {
-            notify(shared, parts, tx.clone(), None);
+            abort(shared, parts, tx.clone());
             Err(error)
         }
     };
@@ -172,36 +205,45 @@ async fn prepare(
 /// Asks the coordinator to commit, then sends its decision to all entities.
 async fn commit(
     shared: &Arc<NodeContext>,
-    parts: &Arc<[Part]>,
+    parts: &[Part],
     tx: TxId,
     (numbers, replies): (Vec<u64>, Vec<Bytes>),
     deadline: Instant,
 ) -> Result<Vec<Bytes>, TransactionError> {
     let to = coordinator(&tx.id).map_err(|error| failed(&parts[0], error))?;
-    let entities = parts.iter().map(|part| part.entity.clone());
-    let command = Commit {
-        attempt: tx.attempt,
-        parts: entities.zip(numbers.iter().copied()).collect(),
-        replies: replies.clone(),
+    let prepared: Vec<_> = parts.iter().map(|part| part.entity.clone()).zip(numbers).collect();
+    let verdict = if is_shared(&to) {
+        open(shared, &to, &Open { tx: tx.clone(), parts: prepared.clone() }, deadline).await
+    } else {
+        let (attempt, parts, replies) = (tx.attempt, prepared.clone(), replies.clone());
+        dispatch::ask(shared, &to, &Commit { attempt, parts, replies }, (true, deadline)).await
     };
-    match dispatch::ask(shared, &to, &command, (true, deadline)).await {
+    match verdict {
         Ok(Verdict::Committed) => {
-            let notified = notify(shared, parts, tx, Some(numbers));
+            let (notified, notifying) = oneshot::channel();
+            let shared = shared.clone();
+            spawn(Box::pin(async move {
+                let have_it = notify_commit(&shared, &tx, &prepared).await;
+                let _ = notified.send(());
+                if have_it && is_shared(&to) {
+                    close(&shared, &to, tx).await;
+                }
+            }));
             // Entities not reached in time are notified later or query the coordinator.
-            let _ = timeout(LINGER, notified).await;
+            let _ = timeout(LINGER, notifying).await;
             Ok(replies)
         }
         Ok(Verdict::Another(replies)) => {
-            notify(shared, parts, tx, None);
+            abort(shared, parts, tx);
             Ok(replies)
         }
         Ok(Verdict::Aborted) => {
-            notify(shared, parts, tx, None);
+            abort(shared, parts, tx);
             Err(TransactionError::Aborted)
         }
         // The coordinator has not decided, and nothing else will ask it to commit this attempt.
         Err(error) if error.commit_status() == CommitStatus::None => {
-            notify(shared, parts, tx, None);
+            abort(shared, parts, tx);
             Err(failed(&parts[0], error))
         }
         // The entities will query the coordinator themselves.
@@ -209,39 +251,81 @@ async fn commit(
     }
 }
 
-/// Spawns a task that sends the decision to all entities.
-///
-/// If `committed` is `Some`, the preparations with those numbers are committed. Otherwise,
-/// everything prepared for this attempt is aborted.
-fn notify(
+/// Asks a shared coordinator to commit.
+async fn open(
     shared: &Arc<NodeContext>,
-    parts: &Arc<[Part]>,
-    tx: TxId,
-    committed: Option<Vec<u64>>,
-) -> tokio::task::JoinHandle<()> {
-    let (shared, parts) = (shared.clone(), parts.clone());
-    spawn(Box::pin(async move {
-        let until = Instant::now() + NOTIFY_TIMEOUT;
-        let commit = committed.is_some();
-        let numbers = committed.unwrap_or_default();
-        let notify = parts.iter().enumerate().map(|(place, part)| {
-            let number = numbers.get(place).copied();
-            notify_one(&shared, part, Decide { tx: tx.clone(), number, commit }, until)
-        });
-        join_all(notify.take(parts.len() - usize::from(planted!(CoordinatorForgets)))).await;
-    }))
+    to: &EntityId,
+    open: &Open,
+    deadline: Instant,
+) -> Result<Verdict, AskError> {
+    let known = shared.state::<SharedCoordinators>();
+    let tries = (true, deadline);
+    match dispatch::ask_tracking_attempts(shared, to, open, &Metadata::new(), tries).await {
+        Ok((Ok(()), _)) => Ok(Verdict::Committed),
+        Ok((Err(Refusal { may_be_swept: true, .. }), true)) => {
+            let reason = "the coordinator's reply was lost, and it has forgotten the decision";
+            Err(AskError::outcome_unknown(shared.map.of(to), reason))
+        }
+        Ok((Err(Refusal { floor, .. }), _)) => {
+            known.floor.fetch_max(floor, Relaxed);
+            Ok(Verdict::Aborted)
+        }
+        // Its snapshots are lost. That must not stop the shard's transactions for good.
+        Err(AskError::Quarantined { .. }) => {
+            known.generation.fetch_add(1, Relaxed);
+            Ok(Verdict::Aborted)
+        }
+        Err(error) => Err(error),
+    }
 }
 
-async fn notify_one(shared: &Arc<NodeContext>, part: &Part, decide: Decide, until: Instant) {
+/// Lets a shared coordinator forget a commit, and completes those that other drivers have left. A
+/// later sweep makes up for any failure.
+async fn close(shared: &Arc<NodeContext>, to: &EntityId, tx: TxId) {
+    let close = |tx| async move {
+        let tries = (true, Instant::now() + NOTIFY_TIMEOUT);
+        dispatch::ask(shared, to, &Close { tx }, tries).await.unwrap_or_default()
+    };
+    let complete = |(tx, prepared): OpenCommit| async move {
+        if notify_commit(shared, &tx, &prepared).await {
+            close(tx).await;
+        }
+    };
+    join_all(close(tx).await.into_iter().map(complete)).await;
+}
+
+/// Commits these preparations. Returns whether all entities have written that.
+async fn notify_commit(shared: &Arc<NodeContext>, tx: &TxId, prepared: &[Prepared]) -> bool {
+    let count = prepared.len().saturating_sub(usize::from(planted!(CoordinatorForgets)));
+    let notified =
+        prepared[..count].iter().map(|(to, number)| notify(shared, to, tx, Some(*number)));
+    !join_all(notified).await.contains(&false)
+}
+
+/// Spawns a task that aborts everything prepared for this attempt.
+fn abort(shared: &Arc<NodeContext>, parts: &[Part], tx: TxId) {
+    let entities: Vec<_> = parts.iter().map(|part| part.entity.clone()).collect();
+    let shared = shared.clone();
+    spawn(Box::pin(async move {
+        join_all(entities.iter().map(|to| notify(&shared, to, &tx, None))).await;
+    }));
+}
+
+/// Tells an entity to commit the preparation with this number, or else to abort. Returns whether it
+/// has done so.
+async fn notify(shared: &Arc<NodeContext>, to: &EntityId, tx: &TxId, number: Option<u64>) -> bool {
+    let until = Instant::now() + NOTIFY_TIMEOUT;
+    let decide = Decide { tx: tx.clone(), number, commit: number.is_some() };
     loop {
-        let notified = dispatch::ask(shared, &part.entity, &decide, (true, until)).await;
-        let Err(error) = notified else { return };
-        tracing::debug!(entity = %part.entity, %error, "failed to deliver the transaction \
-                                                        decision to the entity");
+        let error = match dispatch::ask(shared, to, &decide, (true, until)).await {
+            Ok(()) | Err(AskError::Erased { .. }) => return true,
+            Err(error) => error,
+        };
+        tracing::debug!(entity = %to, %error, "failed to deliver the transaction decision");
         // Checked after the first try, so that a node that is shutting down still unlocks the
         // entities it can reach.
         if shared.closed_error().is_some() || Instant::now() >= until {
-            return;
+            return false;
         }
         sleep(NOTIFY_RETRY_DELAY).await;
     }
