@@ -144,7 +144,8 @@ fn lossy_or_unordered_reply_is_sent() {
 }
 
 /// Cause: the reply to a remote read was encoded outside the guard against panics. Consequence: the
-/// entity was torn down, and the caller got the transient `Lost`. Fix: a panic is an encoding error.
+/// entity was torn down, and the caller got the transient `Lost`. Fix: a panic is an encoding
+/// error.
 #[tokio::test(start_paused = true)]
 async fn reply_that_panics_in_serde_is_a_permanent_error() {
     let two = MockCluster::start(2, millis(5), |node, _| node.register(Speaker)).await.led().await;

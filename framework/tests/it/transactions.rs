@@ -799,8 +799,8 @@ async fn failure_names_the_participant_that_failed() {
             transaction.ask(broken, Panic {});
             assert_err!(
                 transaction.run().await,
-                TransactionError::Failed { entity, error: AskError::Crashed { entity: crashed, .. } }
-                    if entity == broken.id() && crashed == entity
+                TransactionError::Failed { entity, error: AskError::Crashed { entity: of, .. } }
+                    if entity == broken.id() && of == entity
             );
         }
     }

@@ -15,5 +15,5 @@ pub(super) mod verify;
 
 pub use self::model::Shape;
 
-/// The name of the newtype around the text of a [`Json`](crate::Json), by which shapes recognize it.
+/// The name of the newtype around the text of a [`Json`](crate::Json), which shapes recognize.
 pub(super) const JSON_NEWTYPE: &str = "duractor::Json";
