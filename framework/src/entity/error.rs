@@ -224,9 +224,9 @@ pub enum AskError {
         /// The entity.
         entity: EntityId,
     },
-    /// The request id was already used, and so many requests have followed that the reply is no
-    /// longer kept. The command was not executed again. Do not resend it: once the id is forgotten,
-    /// it would be. See [`EntitySettings::dedup_min_age`](crate::EntitySettings::dedup_min_age).
+    /// The request id was already used, but its reply is no longer kept, or no encoding preserved
+    /// it. The command was not executed again. Do not resend it: once the id is forgotten, it would
+    /// be. See [`EntitySettings::dedup_min_age`](crate::EntitySettings::dedup_min_age).
     ///
     /// A caller on another node receives [`Remote`](Self::Remote) with the same commit status.
     #[error("{entity} has already executed this request, but no longer has its reply")]

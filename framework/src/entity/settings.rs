@@ -123,8 +123,8 @@ pub struct EntitySettings {
     /// is shorter. Set it to the longest time by which a duplicate can be delayed. Defaults to 60
     /// seconds.
     ///
-    /// The replies to requests beyond `dedup_count` are kept in up to 4 MiB per entity. A duplicate
-    /// of an older request fails with
+    /// The newest replies are kept in up to 4 MiB per entity. Among the latest `dedup_count`,
+    /// those of up to 128 bytes are always kept. A duplicate of any other request fails with
     /// [`AskError::AlreadyExecuted`](crate::AskError::AlreadyExecuted).
     pub dedup_min_age: Duration,
     /// The maximum number of request ids that an entity remembers, unless `dedup_count` is higher.

@@ -39,7 +39,7 @@ use self::{
     window::{CompletedRequest, DedupWindow, Remembered},
 };
 use crate::{
-    codec::CodecError,
+    codec::{CodecError, command::is_unpreserved_reply},
     entity::{
         backlog::Backlogs,
         context::Context,
@@ -437,8 +437,10 @@ impl StateMachine {
             let replied = written.or_else(|| Some((find(&self.unwritten)?, ReplyKind::Read)));
             if let Some((reply, what)) = replied {
                 match reply {
-                    Remembered::Reply(reply) => envelope.recall(&reply),
-                    Remembered::Executed => {
+                    Remembered::Reply(reply) if !is_unpreserved_reply(envelope.name(), &reply) => {
+                        envelope.recall(&reply);
+                    }
+                    _ => {
                         let entity = self.context.entity.clone();
                         envelope.reject(AskError::AlreadyExecuted { entity });
                     }
