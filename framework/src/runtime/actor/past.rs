@@ -84,25 +84,28 @@ pub(crate) async fn recover(
     }
 }
 
+/// How much older than its events a snapshot is assumed to be at most. Earlier releases gave it the
+/// time of the owner's clock, which may have been slow.
+const MAX_SNAPSHOT_SKEW_MS: u64 = 60 * 60 * 1000;
+
 /// Returns the entity's revision at a time, or `None` if only deleted events could tell.
-///
-/// A snapshot does not spare reading the stored events before it. If an earlier release took it on
-/// a slow clock, it is older than some of them.
 async fn revision_at(
     mailbox: &Mailbox,
     time: Timestamp,
     Head { last_seq: newest, deleted_to }: Head,
 ) -> Result<Option<Seq>, AskError> {
     let shared = &mailbox.kind.shared;
-    let exists = |criteria: Criteria| {
-        shared.snapshots.load(&mailbox.id, criteria).map(|found| matches!(found, Ok(Some(_))))
+    let find = |criteria: Criteria| {
+        shared.snapshots.load(&mailbox.id, criteria).map(|found| Some(found.ok()??.seq))
     };
-    let mut last = Seq::ZERO;
+    let long_before = Timestamp(time.0.saturating_sub(MAX_SNAPSHOT_SKEW_MS));
+    let earlier = find(Criteria::up_to(newest).taken_until(long_before)).await;
+    let mut last = earlier.unwrap_or(Seq::ZERO);
     // Only snapshots can tell how late the deleted events were.
-    if deleted_to > Seq::ZERO {
-        if exists(Criteria::between(deleted_to, newest).taken_until(time)).await {
+    if deleted_to > last {
+        if find(Criteria::between(deleted_to, newest).taken_until(time)).await.is_some() {
             last = deleted_to;
-        } else if exists(Criteria::at(deleted_to)).await {
+        } else if find(Criteria::at(deleted_to)).await.is_some() {
             return Ok(None);
         }
     }

@@ -39,7 +39,8 @@ impl<E: EventSourced> EntityRef<E> {
     ///
     /// The shard's owner replays the events from the newest snapshot before that point. It does not
     /// load the entity, which therefore continues to handle commands. For a time, it first reads
-    /// all earlier events that are still stored, because their timestamps need not be in order.
+    /// the events since a snapshot that is at least an hour older, because timestamps need not be
+    /// in order.
     ///
     /// # Errors
     ///
