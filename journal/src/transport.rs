@@ -156,8 +156,10 @@ impl ProtocolVersion {
     pub const V5: Self = Self(5);
     /// Adds the frame that has several routed commands and replies, and compressed records.
     pub const V6: Self = Self(6);
+    /// Adds ordered commands, and the messages that say whether a node listens for them.
+    pub const V7: Self = Self(7);
     /// The highest version that this release supports.
-    pub const CURRENT: Self = Self::V6;
+    pub const CURRENT: Self = Self::V7;
 }
 
 /// The reason that a frame was not accepted. The frame was not sent.
