@@ -89,8 +89,8 @@ macro_rules! parts {
         /// result to this entity, exactly once, as the command [`Finished<A>`](Finished).
         ///
         /// The call is stored atomically with this effect's events, and is attempted until it ends,
-        /// even if the entity crashes or moves. Calls are independent, and have no order. They count
-        /// toward [`outbox`](crate::EntitySettings::outbox) like deliveries.
+        /// even if the entity crashes or moves. Calls are independent, and have no order. They
+        /// count toward [`outbox`](crate::EntitySettings::outbox) like deliveries.
         ///
         /// While a member of the cluster runs a release without activities, the command fails with
         /// [`AskError::Unavailable`](crate::AskError::Unavailable).
@@ -144,6 +144,8 @@ macro_rules! parts {
         /// Sends a command to another entity, on any node, once the events are committed. Delivery
         /// is at most once.
         ///
+        /// It is sent like a [`tell`](crate::EntityRef::tell) from this entity's node, so one
+        /// receiver handles the commands in commit order, unless the sender has moved in between.
         /// The reply is discarded, and a rejection is logged. Retries are deduplicated as described
         /// for [`then`](Self::then).
         pub fn send<F, C>(mut self, key: impl Into<String>, command: C) -> Self
@@ -305,8 +307,8 @@ macro_rules! parts {
         /// The entity returns to its default state and leaves the [key
         /// listing](crate::Node::keys). Its reminders and timers are cancelled, including those of
         /// this effect, and [projections](crate::Projection::deleted) are notified. Its deliveries
-        /// and calls are still made, but their outcomes are dropped. Duplicate requests and deliveries are
-        /// still recognized.
+        /// and calls are still made, but their outcomes are dropped. Duplicate requests and
+        /// deliveries are still recognized.
         ///
         /// A later event or reminder creates the entity again, with continuing sequence numbers.
         /// Deleting an entity that does not exist writes nothing. A transaction may delete

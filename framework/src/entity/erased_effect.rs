@@ -1,9 +1,17 @@
 //! Type-erased commands and effects: what a handled command asks the runtime to do.
 
-use std::{any::Any, error::Error, time::Duration};
+use std::{
+    any::Any,
+    error::Error,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+    time::Duration,
+};
 
 use bytes::Bytes;
-use duractor_journal::{Ack, NewEvent, RequestId, Seq};
+use duractor_journal::{Ack, NewEvent, RequestId, Seq, ShardId};
 use futures_util::future::BoxFuture;
 use tokio::{sync::oneshot, time::Instant};
 use tracing::Span;
@@ -39,9 +47,10 @@ pub(crate) struct Options {
     pub(crate) lease_read: bool,
     /// The command is not started after this instant.
     pub(crate) deadline: Option<Instant>,
-    /// Whether it was sent with `tell`. No caller waits, so it must stay ahead of later `tell`
-    /// commands.
-    pub(crate) reported: bool,
+    /// Whether it was sent with `tell`.
+    pub(crate) is_tell: bool,
+    /// Set if the command was admitted in its sender's order, which happens only in a cluster.
+    pub(crate) ticket: Option<Arc<Ticket>>,
     /// Whether it is a timer's command.
     pub(crate) timer: bool,
     /// Whether a client sent it, so that no node has counted it against its tenant's rate limit.
@@ -58,6 +67,36 @@ impl Options {
     /// until it has a reply, and accepts the reply to an earlier attempt.
     pub(crate) fn is_expired(&self, now: Instant) -> bool {
         self.origin.is_none() && self.deadline.is_some_and(|deadline| deadline <= now)
+    }
+
+    /// Returns whether the command must not be handled, because it would overtake a `tell` that
+    /// has gone back to their sender.
+    pub(crate) fn is_revoked(&self) -> bool {
+        self.ticket.as_ref().is_some_and(|ticket| ticket.revoked.load(SeqCst))
+    }
+
+    /// Records that the entity has refused the command, and continues with later ones.
+    pub(crate) fn note_refusal(&self) {
+        if let Some(ticket) = &self.ticket {
+            ticket.is_refused.store(true, SeqCst);
+        }
+    }
+}
+
+/// What the router and the entity share about a command that was admitted in its sender's order.
+#[derive(Debug, Default)]
+pub(crate) struct Ticket {
+    /// Set for all commands of a round once one of its tells has gone back to the sender.
+    pub(crate) revoked: Arc<AtomicBool>,
+    /// Whether it is settled if the mailbox had room for the command.
+    pub(crate) is_decided: AtomicBool,
+    pub(crate) is_refused: AtomicBool,
+}
+
+impl Ticket {
+    /// Returns the error that makes a sender repeat a command behind its earlier ones.
+    pub(crate) fn out_of_order(shard: ShardId) -> AskError {
+        AskError::unavailable(shard, "an earlier command sent with `tell` must be accepted first")
     }
 }
 

@@ -32,20 +32,19 @@ use crate::{
     config::Config,
     entity::{
         command_set::check_known, effect::Handle, erased_effect::Options, error::AskError,
-        event_sourced::EventSourced, metadata::Metadata, trace::Tracer,
+        event_sourced::EventSourced, metadata::Metadata, system_state::is_reserved, trace::Tracer,
     },
     net::link::Certificates,
-    runtime::{
-        entity_ref::{ask_options, generate_request_id},
-        sending::send_in_background,
-    },
+    runtime::entity_ref::{ask_options, generate_request_id},
     services::{
         query::keys::{Keys, REQUEST_TIMEOUT, Search},
         schemas::client::ClientShapes,
         store::{backend::ShapeCheck, totals::Stores},
         watch::reader::Limits,
     },
-    sharding::router::{ClientCommands, Outgoing, Route, Router, decode_remote_reply},
+    sharding::router::{
+        ClientCommands, Outgoing, Precondition, Route, Router, decode_remote_reply,
+    },
     support::task::deadline,
 };
 
@@ -54,6 +53,9 @@ use crate::{
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long connecting waits for the shapes that the cluster recorded.
 const PREFETCH_TIMEOUT: Duration = Duration::from_secs(1);
+/// The maximum number of unfinished tells for one entity, whose mailbox size a client does not
+/// know.
+const MAX_TELLS: usize = 1 << 14;
 
 /// A cluster client: a process that sends commands to entities, joins no Raft group and stores
 /// nothing.
@@ -254,9 +256,10 @@ impl Client {
         self.inner.connection.certificates()
     }
 
-    /// Closes all links. Pending asks fail with an unknown outcome, and new asks fail with
-    /// [`AskError::ShuttingDown`].
+    /// Closes all links, after waiting up to one second for unfinished tells. Pending asks fail
+    /// with an unknown outcome, and new commands fail with [`AskError::ShuttingDown`].
     pub async fn shutdown(&self) {
+        self.inner.router.flush().await;
         self.inner.closed.store(true, Relaxed);
         self.inner.connection.end().await;
     }
@@ -293,25 +296,28 @@ impl<E: EventSourced> ClientRef<E> {
         ClientAsk { entity: self.clone(), command, timeout: ASK_TIMEOUT, options }
     }
 
-    /// Sends a command without waiting for a reply.
-    ///
-    /// If the command is rejected, or its outcome is still unknown after 5 seconds, this is only
-    /// logged.
+    /// Sends a command without waiting for a reply, with the same order and losses as
+    /// [`EntityRef::tell`](crate::EntityRef::tell).
     ///
     /// # Errors
     ///
+    /// Returns an error if the command was not accepted. It has then had no effect.
+    ///
     /// - [`AskError::UnknownCommand`] if the entity does not accept this command.
-    /// - [`AskError::NodeBusy`] if 262,144 such commands are already in flight.
+    /// - [`AskError::Codec`] if it cannot be encoded, or differs from the cluster's.
+    /// - [`AskError::Busy`] if this client has 16,384 unfinished tells for the entity, and
+    ///   [`AskError::NodeBusy`] if it has 262,144 in all.
     pub fn tell<C: Command>(&self, command: C) -> Result<(), AskError>
     where
         E: Handle<C>,
     {
         check_known::<E, C>()?;
-        let unattended = self.client.inner.router.unattended()?;
-        let mut ask = self.ask(command);
-        ask.options.reported = true;
-        send_in_background::<C>(self.id.clone(), ask.into_future(), unattended);
-        Ok(())
+        let inner = &self.client.inner;
+        let payload = command.encode().map_err(AskError::Codec)?;
+        let mut options = Options { is_tell: true, ..Options::default() };
+        options.metadata.join_current_trace(inner.tracer.get());
+        let check = inner.clone().precondition(&self.id, E::KIND, CommandLayout::of::<C>());
+        inner.router.tell(&Outgoing::of::<C>(&self.id, &payload, &options), MAX_TELLS, Some(check))
     }
 }
 
@@ -354,6 +360,25 @@ impl<E: Handle<C>, C: Command> IntoFuture for ClientAsk<E, C> {
 }
 
 impl Inner {
+    /// Returns the checks that [`send`](Self::send) makes before each attempt, for a tell.
+    fn precondition(
+        self: Arc<Self>,
+        to: &EntityId,
+        kind: &'static str,
+        layout: CommandLayout,
+    ) -> Precondition {
+        let shard = self.map.of(to);
+        Box::new(move || {
+            let inner = self.clone();
+            Box::pin(async move {
+                if inner.closed.load(Relaxed) {
+                    return Err(AskError::ShuttingDown);
+                }
+                inner.shapes.check((kind, shard), &layout, deadline(ASK_TIMEOUT)).await
+            })
+        })
+    }
+
     /// Sends one of the framework's own commands, which is safe to repeat.
     async fn request<C: Command>(
         &self,
@@ -381,10 +406,17 @@ impl Inner {
             closed().map_or(Ok(()), Err)?;
             let shard = self.map.of(outgoing.entity);
             let mut way = Route::new(Some(self.router.clone()), shard, repeatable, until);
+            let is_ordered = !is_reserved(outgoing.command);
+            let mut behind = is_ordered.then(|| self.router.behind(outgoing, until)).flatten();
             loop {
                 let attempt = async {
                     if let Some((kind, layout)) = &shape {
                         self.shapes.check((*kind, shard), layout, until).await?;
+                    }
+                    if let Some(behind) = &mut behind
+                        && let Some(response) = behind.attempt().await
+                    {
+                        return response;
                     }
                     way.try_remote(outgoing, None).await
                 };

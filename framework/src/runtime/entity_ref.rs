@@ -28,8 +28,9 @@ use crate::{
         mailbox::{EntityRegistry, Mailbox},
         remote_inspect,
         replica_cache::ReplicaRead,
-        sending::{Destination, join_current_trace, send_in_background},
+        sending::{Destination, join_current_trace},
     },
+    sharding::router::Outgoing,
     support::task::deadline,
 };
 
@@ -38,6 +39,8 @@ const CONFIRM_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a history waits for the local replica to catch up before it asks the owner. Capped at a
 /// quarter of the ask timeout.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(250);
+/// How many more tells than its mailbox holds a node keeps for one entity.
+const TELL_BACKLOG: usize = 1024;
 
 /// A reference to one entity, whether or not it is in memory. Cheap to clone.
 ///
@@ -121,6 +124,9 @@ impl<E: EventSourced> EntityRef<E> {
     /// taken effect is retried only if the command has a [`request_id`](Ask::request_id). Otherwise
     /// the caller receives an error whose [`effect`](AskError::commit_status) is unknown.
     ///
+    /// The command is handled after those that this node has already sent to the entity with
+    /// [`tell`](Self::tell). Asks that are in flight together have no order.
+    ///
     /// # Errors
     ///
     /// Awaiting the result can fail with any [`AskError`]. Use [`AskError::commit_status`] to check
@@ -148,10 +154,15 @@ impl<E: EventSourced> EntityRef<E> {
 
     /// Sends a command without waiting for a reply. Delivery is at most once.
     ///
-    /// `Ok` means that the command is in the local mailbox, or is being forwarded to the shard's
-    /// owner within the [`ask_timeout`](crate::EntitySettings::ask_timeout). It can still be
-    /// rejected later, for example if the shard is handed off while the command is queued, or if
-    /// too many entities are waiting to recover before this one. Such a rejection is only logged.
+    /// The tells that one task sends to one entity are handled in that order, and before the task's
+    /// later asks, wherever the entity runs. A tell has no timeout in the mailbox or the stash. In
+    /// a cluster, this node keeps it until it has been executed, and sends it again if the entity
+    /// moves or its mailbox is full.
+    ///
+    /// A tell is lost, which is only logged, if the entity rejects it, if a node or link fails
+    /// while it is unfinished, or if no owner accepts it for a minute. A node that shuts down waits
+    /// one second for its tells; after that, they no longer follow an entity that moves. An owner
+    /// that runs an older release can reorder tells while a shard moves.
     ///
     /// Use [`ask`](Self::ask) or [`Effect::deliver`](crate::Effect::deliver) if the command must
     /// not be lost. Use them for multi-megabyte commands too: commands sent with `tell` are
@@ -159,8 +170,12 @@ impl<E: EventSourced> EntityRef<E> {
     ///
     /// # Errors
     ///
-    /// Returns an error if the command was not accepted, such as [`AskError::Busy`] when the
-    /// mailbox is full. The command has then had no effect.
+    /// Returns an error if the command was not accepted. It has then had no effect.
+    ///
+    /// - [`AskError::Busy`] if the entity's mailbox on this node is full, or this node's unfinished
+    ///   tells for the entity exceed its [`mailbox`](crate::EntitySettings::mailbox) by 1,024.
+    /// - [`AskError::NodeBusy`] if the node has too many unfinished commands.
+    /// - [`AskError::Codec`] if the node is in a cluster and the command cannot be encoded.
     ///
     /// # Examples
     ///
@@ -178,22 +193,14 @@ impl<E: EventSourced> EntityRef<E> {
     {
         check_known::<E, C>()?;
         self.admit()?;
-        let shard = self.kind.shared.map.of(&self.id);
-        let away = self.kind.shared.router.as_ref().filter(|_| !self.kind.owns(shard));
-        let Some(router) = away else {
-            let mut options = Options::default();
-            join_current_trace(&self.kind, &self.id, &mut options);
+        let mut options = Options { is_tell: true, ..Options::default() };
+        join_current_trace(&self.kind, &self.id, &mut options);
+        let Some(router) = &self.kind.shared.router else {
             return Ok(self.kind.offer(&self.id, unattended::<E, C>(command, options))?);
         };
-        let unattended = router.unattended()?;
-        // Timers need a runtime, and the caller may be an application thread without one.
-        let no_runtime = tokio::runtime::Handle::try_current().is_err();
-        let _runtime = no_runtime.then(|| self.kind.shared.runtime.enter());
-        let mut ask = self.ask(command);
-        ask.options.reported = true;
-        ask.entity.is_limited = false;
-        send_in_background::<C>(self.id.clone(), ask.into_future(), unattended);
-        Ok(())
+        let payload = command.encode().map_err(AskError::Codec)?;
+        let limit = self.kind.settings().mailbox.saturating_add(TELL_BACKLOG);
+        router.tell(&Outgoing::of::<C>(&self.id, &payload, &options), limit, None)
     }
 
     /// Returns up to `max` of the entity's committed events, starting at sequence number `from`.
@@ -415,8 +422,16 @@ macro_rules! ask_options {
         /// was attached before. The handler can read it, it is stored with the command's events,
         /// and the command's deliveries inherit it.
         ///
+        /// Besides the trace context, it can have 16 entries and 1,024 bytes, with printable ASCII
+        /// keys of up to 64 bytes and values of up to 255. A `tracestate` keeps the members that
+        /// fit in 255 bytes, and a `traceparent` adds about 70 bytes to each event.
+        ///
         /// It does not identify the command: a duplicate request gets the original reply, whatever
-        /// its metadata. It is dropped if the entity runs on a node of a release without metadata.
+        /// its metadata. It is dropped if it passes through a node of a release without metadata,
+        /// and histories from other nodes lack it while such a node is connected. A pending
+        /// delivery or prepared transaction loses it if the entity recovers from a snapshot that
+        /// was taken meanwhile. Timers, reminders and schedules have none, and `tell`, `send` and
+        /// side effects pass on only the current span's trace context, if the node has a tracer.
         pub fn metadata(mut self, metadata: Metadata) -> Self {
             self.options.metadata = metadata;
             self

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
-use duractor_journal::EntityId;
+use duractor_journal::{EntityId, ShardId};
 use futures_util::future::BoxFuture;
 
 use crate::{
@@ -55,6 +55,15 @@ impl Host for CommandDispatcher {
         });
         // The most heavily used entities come first.
         Box::pin(in_background(ready))
+    }
+
+    fn check_owner(&self, shard: ShardId) -> Result<(), AskError> {
+        let shared = self.shared.upgrade().ok_or(AskError::ShuttingDown)?;
+        shared.shard(shard).ok_or(AskError::ShuttingDown)?.hold.check()
+    }
+
+    fn is_closed(&self) -> bool {
+        self.shared.upgrade().is_none_or(|shared| shared.closed_error().is_some())
     }
 
     fn inbound(&self, inbound: InboundCommand) {

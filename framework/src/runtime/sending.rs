@@ -21,8 +21,8 @@ use crate::{
         system_state::is_reserved,
     },
     runtime::{all_voters, dispatch::await_reply, mailbox::EntityRegistry},
-    sharding::router::{Outgoing, Route, Router, Unattended, decode_remote_reply},
-    support::task::{begin, deadline_from},
+    sharding::router::{Behind, Outgoing, Route, Router, decode_remote_reply},
+    support::task::deadline_from,
 };
 
 type ReplyFuture<C> = BoxFuture<'static, Result<<C as Command>::Reply, AskError>>;
@@ -59,7 +59,7 @@ impl Destination {
         let Some(router) = self.kind.shared.router.clone() else {
             let (reply, receiver) = oneshot::channel();
             let envelope = asked::<E, C>(command, std::mem::take(&mut self.options), reply);
-            let offered = self.offer(known, envelope, receiver);
+            let offered = known.and_then(|()| self.offer(envelope, receiver));
             let Self { kind, id, deadline, .. } = self;
             return Box::pin(
                 async move { receive::<E, C>(wait(offered, &id, deadline).await, &kind) },
@@ -72,22 +72,20 @@ impl Destination {
             Ok(routed) => routed,
             Err(error) => return Box::pin(ready(Err(error))),
         };
-        if routed.is_here() {
+        if routed.behind.is_none() && routed.is_here() {
             let (reply, receiver) = oneshot::channel();
             let envelope = asked::<E, C>(command, routed.to.options.clone(), reply);
-            routed.first = Some(routed.to.offer(Ok(()), envelope, receiver));
+            routed.first = Some(routed.to.offer(envelope, receiver));
         }
         Box::pin(async move { receive::<E, C>(routed.run().await, &routed.to.kind) })
     }
 
-    /// Puts a command in its entity's mailbox on this node, if the entity's kind knows it.
+    /// Puts a command in its entity's mailbox on this node.
     fn offer(
         &self,
-        known: Result<(), AskError>,
         envelope: BoxEnvelope,
         receiver: oneshot::Receiver<Result<Answered, AskError>>,
     ) -> Offered {
-        known?;
         self.kind.offer(&self.id, envelope)?;
         Ok(receiver)
     }
@@ -142,6 +140,8 @@ struct Routed {
     way: Route,
     /// The first attempt, if it was made on this node.
     first: Option<Offered>,
+    /// Set while earlier tells from this node to the entity are unfinished.
+    behind: Option<Box<Behind>>,
 }
 
 impl Routed {
@@ -158,8 +158,12 @@ impl Routed {
         // need no window.
         let deduplicates = to.kind.settings().dedup_count > 0 || is_reserved(to.id.kind());
         let repeatable = to.options.request_id.is_some() && deduplicates;
+        let (entity, options) = (&to.id, &to.options);
+        let Schema { name: command, version } = schema;
+        let outgoing = Outgoing { entity, command, version, payload: &payload, options };
+        let behind = router.behind(&outgoing, to.deadline);
         let way = Route::new(Some(router), to.kind.shared.map.of(&to.id), repeatable, to.deadline);
-        Ok(Self { to, schema, payload, reopen, way, first: None })
+        Ok(Self { to, schema, payload, reopen, way, first: None, behind })
     }
 
     fn is_here(&self) -> bool {
@@ -191,12 +195,18 @@ impl Routed {
 
     /// Makes another attempt on the node that currently runs the entity.
     async fn retry(&mut self) -> Result<Received, AskError> {
+        if let Some(behind) = &mut self.behind
+            && let Some(response) = behind.attempt().await
+        {
+            return response.map(|(node, reply)| Received::Remote(node, reply));
+        }
+        self.behind = None;
         let Destination { kind, id, options, .. } = &self.to;
         self.way.set_shard(kind.shared.map.of(id));
         if self.is_here() {
             let (reply, receiver) = oneshot::channel();
             let envelope = (self.reopen)(&self.payload, options.clone(), reply);
-            let offered = self.to.offer(Ok(()), envelope.map_err(AskError::Codec)?, receiver);
+            let offered = self.to.offer(envelope.map_err(AskError::Codec)?, receiver);
             return self.here(offered).await;
         }
         let Schema { name: command, version } = self.schema;
@@ -205,22 +215,4 @@ impl Routed {
         let (node, reply) = self.way.try_remote(&outgoing, believed).await?;
         Ok(Received::Remote(node, reply))
     }
-}
-
-/// Sends a command in the background and logs any failure.
-pub(crate) fn send_in_background<C: Command>(
-    entity: EntityId,
-    sent: ReplyFuture<C>,
-    unattended: Unattended,
-) {
-    fn log(entity: &EntityId, command: &str, error: &AskError) {
-        tracing::warn!(%entity, command, %error, "command sent with `tell` failed");
-    }
-
-    begin(Box::pin(async move {
-        let _unattended = unattended;
-        if let Err(error) = sent.await {
-            log(&entity, C::NAME, &error);
-        }
-    }));
 }

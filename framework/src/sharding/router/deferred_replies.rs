@@ -247,8 +247,8 @@ mod tests {
     async fn large_command_does_not_delay_heartbeats() {
         let link = LimitedLink::new(usize::MAX);
         let router = Router::for_test(link.clone());
-        for (bytes, reported) in [(0, false), (BULK_THRESHOLD, false), (BULK_THRESHOLD, true)] {
-            let options = Options { reported, ..Options::default() };
+        for (bytes, is_tell) in [(0, false), (BULK_THRESHOLD, false), (BULK_THRESHOLD, true)] {
+            let options = Options { is_tell, ..Options::default() };
             let until = Instant::now() + Duration::from_secs(1);
             let error = router.rejection(bytes, options, until).await;
             assert!(matches!(error, AskError::Timeout { .. }), "the mock link never replies");

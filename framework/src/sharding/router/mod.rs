@@ -7,7 +7,8 @@
 //!    └────────┴────────── Frame::Reply ◄───────────────── remote reply ◄────────┘
 //! ```
 //!
-//! If there is no link to the leader, [a third node](relay) relays the command.
+//! If there is no link to the leader, [a third node](relay) relays the command. Commands sent
+//! with `tell`, and asks that follow them, take a [lane] that keeps their order.
 //!
 //! A frame arrives at most once, and a command lost with its link has an unknown outcome.
 //! [`RetryState`] decides whether to retry. It ensures that an error never claims that nothing
@@ -16,9 +17,12 @@
 mod batches;
 mod client_access;
 mod deferred_replies;
+mod lane;
+mod presence;
 mod relay;
 mod retry;
 mod route;
+mod sequencer;
 mod wire;
 
 #[cfg(feature = "fuzzing")]
@@ -49,13 +53,17 @@ use tokio::{
 use self::{
     batches::{Batches, Purpose},
     deferred_replies::RETRY_INTERVAL,
-    relay::{Relay, mark, unmark},
+    lane::Lanes,
+    presence::Presence,
+    relay::{mark, unmark},
     retry::{Next, RetryState},
-    wire::{Ask, ErrorDetail, Frame, Sender},
+    sequencer::Sequences,
+    wire::{Ask, ErrorDetail, Frame, Place, Sender},
 };
 pub(crate) use self::{
     client_access::{ClientAccess, ClientCommands},
     deferred_replies::{DeferredReplies, class_of},
+    lane::{Behind, Precondition},
     route::{Route, decode_remote_reply},
 };
 use crate::{
@@ -93,6 +101,12 @@ pub(crate) struct InboundCommand {
 pub(crate) trait Host: Send + Sync {
     fn inbound(&self, inbound: InboundCommand);
 
+    /// Checks that this node runs the shard's entities, or is about to.
+    fn check_owner(&self, shard: ShardId) -> Result<(), AskError>;
+
+    /// Returns whether this node has stopped accepting commands.
+    fn is_closed(&self) -> bool;
+
     /// Preloads entities that will be needed soon.
     fn make_ready(&self, entities: Vec<EntityId>) -> BoxFuture<'static, ()>;
 }
@@ -117,6 +131,30 @@ impl<'a> Outgoing<'a> {
     }
 }
 
+/// A command that is kept to be sent later.
+#[derive(Clone)]
+struct OwnedCommand {
+    entity: EntityId,
+    command: String,
+    version: u16,
+    payload: Bytes,
+    options: Options,
+}
+
+impl OwnedCommand {
+    fn outgoing(&self) -> Outgoing<'_> {
+        let Self { entity, command, version, payload, options } = self;
+        Outgoing { entity, command, version: *version, payload, options }
+    }
+}
+
+impl From<&Outgoing<'_>> for OwnedCommand {
+    fn from(&Outgoing { entity, command, version, payload, options }: &Outgoing<'_>) -> Self {
+        let (entity, command) = (entity.clone(), command.to_owned());
+        Self { entity, command, version, payload: payload.clone(), options: options.clone() }
+    }
+}
+
 /// Routes commands to entities on other nodes, and accepts commands for local ones.
 pub(crate) struct Router {
     transport: Arc<dyn Transport>,
@@ -134,19 +172,11 @@ pub(crate) struct Router {
     leaders: Vec<AtomicU64>,
     /// The members on which each shard should be placed, its preferred leader first.
     replicas: Mutex<Vec<Vec<Member>>>,
-    /// The number of fire-and-forget commands in flight.
-    unattended: AtomicUsize,
+    lanes: Lanes,
+    sequences: Mutex<Sequences>,
+    presence: Presence,
     /// The number of sessions that have started.
     sessions: AtomicU64,
-}
-
-/// A guard that counts a fire-and-forget command while it is in flight.
-pub(crate) struct Unattended(Arc<Router>);
-
-impl Drop for Unattended {
-    fn drop(&mut self) {
-        self.0.unattended.fetch_sub(1, Relaxed);
-    }
 }
 
 impl Router {
@@ -157,6 +187,7 @@ impl Router {
         client_commands: ClientCommands,
         env: &Env,
     ) -> Arc<Self> {
+        let random = env.entropy.next_u64();
         let router = Arc::new(Self {
             late: DeferredReplies::new(transport.clone(), Channel::Entities),
             batches: Batches::default(),
@@ -167,9 +198,11 @@ impl Router {
             client_commands,
             replicas: Mutex::default(),
             host: OnceLock::new(),
-            pending: PendingRequests::new(env.entropy.next_u64()),
+            pending: PendingRequests::new(random),
             leaders: (0..MAX_SHARDS).map(|_| AtomicU64::new(0)).collect(),
-            unattended: AtomicUsize::new(0),
+            lanes: Lanes::new(random),
+            sequences: Mutex::default(),
+            presence: Presence::default(),
             sessions: AtomicU64::new(0),
         });
         let receiver = Arc::new(EventReceiver(Arc::downgrade(&router)));
@@ -181,14 +214,6 @@ impl Router {
     pub(crate) fn host(&self, host: Arc<dyn Host>) {
         // This is called only once.
         let _ = self.host.set(host);
-    }
-
-    /// Reserves capacity for a fire-and-forget command. Their senders get no backpressure from an
-    /// unavailable cluster, and would otherwise exhaust memory.
-    pub(crate) fn unattended(self: &Arc<Self>) -> Result<Unattended, AskError> {
-        let open = self.unattended.fetch_add(1, Relaxed);
-        let counted = Unattended(self.clone());
-        if open < MAX_WAITING { Ok(counted) } else { Err(AskError::NodeBusy { open: open as u64 }) }
     }
 
     pub(crate) fn me(&self) -> Member {
@@ -261,12 +286,13 @@ impl Router {
 
     /// Sends a command to an entity on another node and waits for the result. The reply is encoded
     /// by [`encode_reply`](crate::encode_reply). With `pass_on`, that node relays the command to
-    /// the shard's leader unless it is the leader itself.
+    /// the shard's leader unless it is the leader itself. An older release is not sent the `place`.
     async fn ask(
         self: &Arc<Self>,
         to: Member,
         outgoing: &Outgoing<'_>,
         pass_on: bool,
+        place: Option<Place>,
         deadline: Instant,
     ) -> Result<Bytes, AskError> {
         let Outgoing { entity, command, version, payload, options } = outgoing;
@@ -279,6 +305,10 @@ impl Router {
         {
             let reason = format!("node {to} runs a release without tenants; finish the upgrade");
             return Err(AskError::Unavailable { shard, reason });
+        }
+        let place = place.filter(|_| self.transport.version(to) >= ProtocolVersion::V7);
+        if place.is_some_and(|place| place.is_tell) && !self.is_listening(to) {
+            return Err(AskError::unavailable(shard, format!("node {to} is starting or stopping")));
         }
         let full = |open: usize| AskError::NodeBusy { open: open as u64 };
         let mut request = self.pending.ask(to, MAX_WAITING).map_err(full)?;
@@ -299,6 +329,7 @@ impl Router {
         };
         let ask = Ask {
             ack,
+            place,
             id: request.id,
             kind: entity.kind().to_owned(),
             key: entity.key().to_owned(),
@@ -325,7 +356,7 @@ impl Router {
         };
         let frame = frame.encode().map_err(unavailable)?;
         // Fire-and-forget commands must arrive in order, so they all use one lane.
-        let sent = match options.reported || class_of(&frame) == Priority::Data {
+        let sent = match options.is_tell || class_of(&frame) == Priority::Data {
             true => {
                 self.send_batched(to, (frame, Purpose::Command(request.id)), request.has_company)
             }
@@ -346,6 +377,7 @@ impl Router {
             // That node's release does not support relaying.
             Ok(Ok(Err(rejection)))
                 if pass_on
+                    && place.is_none()
                     && rejection.reason::<ErrorDetail>() == Some(ErrorDetail::UnknownCommand) =>
             {
                 Err(unavailable(format!("node {to} does not support relaying commands")))
@@ -431,13 +463,19 @@ impl Router {
         };
         let router = Arc::downgrade(self);
         let is_delivery = origin.is_some();
+        let place = ask.place;
+        let is_tell = place.is_some_and(|place| place.is_tell);
+        // An ordered command that this node has admitted must go back to its lane, not to a relay.
+        let elsewhere = place.and_then(|_| host.check_owner(shard).err());
+        let pass_on = pass_on && (place.is_none() || elsewhere.is_some());
         let options = Options {
             request_id,
             expected_revision: ask.expected_revision.map(Seq),
             arrived: None,
             lease_read: ask.lease_read,
-            deadline: Some(until),
-            reported: false,
+            deadline: (!is_tell).then_some(until),
+            is_tell,
+            ticket: None,
             timer: false,
             from_client: is_client(from),
             origin,
@@ -447,7 +485,7 @@ impl Router {
         let Ask { command, version, payload, .. } = ask;
         let relay = pass_on.then(|| {
             let (entity, command, payload) = (entity.clone(), command.clone(), payload.clone());
-            Relay { entity, command, version, payload, options: options.clone() }
+            OwnedCommand { entity, command, version, payload, options: options.clone() }
         });
         self.unanswered.fetch_add(1, Relaxed);
         let reply =
@@ -460,12 +498,17 @@ impl Router {
                     (Err(AskError::NotOwner { leader: Some(leader), .. }), Some(relay))
                         if router.transport.peers().contains(&leader) =>
                     {
-                        router.pass_on(leader, relay, back);
+                        router.pass_on(leader, relay, place, back);
                     }
                     (reply_result, _) => router.reply(back, reply_result.map_err(reported)),
                 }
             });
-        host.inbound(InboundCommand { entity, command, version, payload, options, reply });
+        let inbound = InboundCommand { entity, command, version, payload, options, reply };
+        match (place, elsewhere) {
+            (_, Some(error)) => inbound.reply.send(Err(error)),
+            (Some(place), None) => self.admit(&**host, place, inbound),
+            (None, None) => host.inbound(inbound),
+        }
     }
 
     /// Asks another node to preload these entities. Returns when it has finished or failed, and
@@ -511,6 +554,9 @@ impl Router {
                 Err(error) => tracing::error!(%from, error, "received a malformed delivery"),
             },
             Ok(Frame::Ready { id, entities }) => self.make_ready(from, id, entities),
+            Ok(Frame::Probe) => self.answer_probe(from),
+            Ok(Frame::Listening) => self.presence.set_listening(from, true),
+            Ok(Frame::Leaving { id }) => self.peer_leaves(from, id),
             Ok(Frame::Reply { id, reply }) => self.pending.on_response(from, id, reply),
             Err(error) => {
                 tracing::error!(%from, error, "received a malformed frame on the entity channel")
@@ -560,8 +606,14 @@ impl Receiver for EventReceiver {
     fn event(&self, event: Event) {
         let Some(router) = self.0.upgrade() else { return };
         match event {
-            Event::Up { .. } => drop(router.sessions.fetch_add(1, Relaxed)),
-            Event::Down { peer, .. } => router.pending.lost(peer),
+            Event::Up { peer, .. } => {
+                router.sessions.fetch_add(1, Relaxed);
+                router.presence.connected(peer);
+            }
+            Event::Down { peer, .. } => {
+                router.presence.disconnected(peer);
+                router.pending.lost(peer);
+            }
             Event::Frame { from, frame, .. } => {
                 Frame::decode_each(&frame, |frame| router.frame(from, frame))
             }
@@ -571,8 +623,6 @@ impl Receiver for EventReceiver {
 
 #[cfg(test)]
 mod tests {
-    use duractor_journal::transport::NoPeers;
-
     use super::*;
     use crate::net::mock_transport::{ME, MockTransport, PEER, Wire};
 
@@ -594,7 +644,7 @@ mod tests {
             let payload = &Bytes::from(vec![0; bytes]);
             let outgoing =
                 Outgoing { entity, command: "Add", version: 1, payload, options: &options };
-            self.ask(PEER, &outgoing, false, until).await.unwrap_err()
+            self.ask(PEER, &outgoing, false, None, until).await.unwrap_err()
         }
     }
 
@@ -675,17 +725,5 @@ mod tests {
             assert_eq!(error.commit_status(), CommitStatus::None);
             assert_eq!(*link.1.lock().expect("lock"), kinds);
         }
-    }
-
-    /// Cause: fire-and-forget commands to other nodes were unbounded. Consequence: a loop that sent
-    /// them exhausted memory while a shard had no leader. Fix: they are counted and limited.
-    #[tokio::test]
-    async fn fire_and_forget_commands_are_bounded() {
-        let router = Router::for_test(Arc::new(NoPeers(ME)));
-        let mut open: Vec<_> =
-            (0..MAX_WAITING).map(|_| router.unattended().expect("room")).collect();
-        assert!(matches!(router.unattended(), Err(AskError::NodeBusy { .. })));
-        open.pop();
-        assert!(router.unattended().is_ok());
     }
 }

@@ -12,13 +12,12 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-use duractor_journal::{EntityId, Member};
+use duractor_journal::Member;
 use futures_util::FutureExt;
 use tokio::time::Instant;
 
-use super::{Outgoing, Router, TriedNodes};
-use crate::{entity::erased_effect::Options, support::task::begin};
+use super::{OwnedCommand, Router, TriedNodes, wire::Place};
+use crate::support::task::begin;
 
 const RELAY_PREFIX: &str = "duractor.pass-on:";
 
@@ -34,15 +33,6 @@ pub(super) fn unmark(command: &mut String) -> bool {
         command.drain(..RELAY_PREFIX.len());
     }
     marked
-}
-
-/// A command to relay if this node does not own its shard.
-pub(super) struct Relay {
-    pub(super) entity: EntityId,
-    pub(super) command: String,
-    pub(super) version: u16,
-    pub(super) payload: Bytes,
-    pub(super) options: Options,
 }
 
 impl Router {
@@ -71,12 +61,15 @@ impl Router {
 
     /// Forwards a command to its shard's leader, and returns the reply to the node that requested
     /// the relay.
-    pub(super) fn pass_on(self: Arc<Self>, to: Member, relay: Relay, back: (Member, u64, Instant)) {
+    pub(super) fn pass_on(
+        self: Arc<Self>,
+        to: Member,
+        command: OwnedCommand,
+        place: Option<Place>,
+        back: (Member, u64, Instant),
+    ) {
         let passed = async move {
-            let Relay { entity, command, version, payload, options } = &relay;
-            let command = command.as_str();
-            let outgoing = Outgoing { entity, command, version: *version, payload, options };
-            let reply = self.ask(to, &outgoing, false, back.2).await;
+            let reply = self.ask(to, &command.outgoing(), false, place, back.2).await;
             self.reply(back, reply);
         };
         begin(passed.boxed());
@@ -90,16 +83,20 @@ mod tests {
         time::Duration,
     };
 
-    use duractor_journal::transport::{Event, Priority, Receiver, SendError};
+    use bytes::Bytes;
+    use duractor_journal::{
+        EntityId,
+        transport::{Event, Priority, Receiver, SendError},
+    };
 
     use super::*;
     use crate::{
-        entity::error::AskError,
+        entity::{erased_effect::Options, error::AskError},
         net::{
             framing::Rejection,
             mock_transport::{MockTransport, PEER, Wire},
         },
-        sharding::router::wire::Frame,
+        sharding::router::{Outgoing, wire::Frame},
     };
 
     /// A mock link to a node of an older release, which knows neither the relay prefix nor the
@@ -136,13 +133,15 @@ mod tests {
         let (entity, payload, options) = (&entity, &payload, &options);
         let outgoing = Outgoing { entity, command: "Pay", version: 1, payload, options };
         let until = Instant::now() + Duration::from_secs(60);
-        let error =
-            router.ask(PEER, &outgoing, true, until).await.expect_err("the command is not relayed");
+        let error = router
+            .ask(PEER, &outgoing, true, None, until)
+            .await
+            .expect_err("the command is not relayed");
         assert!(
             matches!(error, AskError::Unavailable { .. }),
             "expected a retryable error: {error}"
         );
-        let error = router.ask(PEER, &outgoing, false, until).await.expect_err("unknown");
+        let error = router.ask(PEER, &outgoing, false, None, until).await.expect_err("unknown");
         assert!(matches!(error, AskError::UnknownCommand { .. }), "{error}");
         // These wire names must never change.
         let mut received = older.received.lock().expect("lock").clone();

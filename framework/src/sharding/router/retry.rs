@@ -8,7 +8,7 @@ use crate::{entity::error::AskError, support::task::Backoff};
 
 /// The delays between attempts that were not redirected. A newly elected leader accepts commands
 /// within a few milliseconds, and an unplanned failover takes about a second.
-const BACKOFF: Backoff = Backoff::from_millis(1, 100);
+pub(super) const BACKOFF: Backoff = Backoff::from_millis(1, 100);
 /// The maximum number of consecutive redirects that are followed without a delay.
 const MAX_REDIRECTS: u32 = 4;
 

@@ -100,7 +100,7 @@ impl Route {
             };
             let before = self.tried.last;
             self.tried.note(to);
-            let mut result = router.ask(to, outgoing, false, self.attempt_deadline).await;
+            let mut result = router.ask(to, outgoing, false, None, self.attempt_deadline).await;
             // An unavailable node did not execute the command, so relaying it is safe.
             let relay = match &result {
                 Err(AskError::Unavailable { .. }) => {
@@ -110,7 +110,7 @@ impl Route {
             };
             if let Some(relay) = relay {
                 self.tried.note(relay);
-                result = router.ask(relay, outgoing, true, self.attempt_deadline).await;
+                result = router.ask(relay, outgoing, true, None, self.attempt_deadline).await;
             }
             let reply = result?;
             // The leader behind a relay is unknown, and may differ from the believed one.

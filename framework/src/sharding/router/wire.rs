@@ -28,6 +28,9 @@ const ACK_LEADER: u8 = 7;
 const ACK_ALL: u8 = 8;
 /// The kind of a frame that has other frames, each after its length. Needs protocol version 6.
 const BATCH: u8 = 9;
+/// The kind of a frame that has a command's [`Place`], followed by the command's own frame. It and
+/// the later kinds need protocol version 7.
+const ORDERED: u8 = 10;
 
 /// A message between nodes about commands.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,6 +44,24 @@ pub(super) enum Frame {
     Ready { id: u64, entities: Vec<(String, String)> },
     /// The result of the request with this id.
     Reply { id: u64, reply: Result<Bytes, Rejection> },
+    /// Asks whether the receiver listens for commands. It responds only if it does.
+    Probe,
+    /// The response to a probe.
+    Listening,
+    /// Announces that the sender is about to close its links. The response is empty.
+    Leaving { id: u64 },
+}
+
+/// A command's place among those that one process sends to one entity.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Place {
+    /// A random number that identifies the process.
+    pub(super) sender: u64,
+    /// The round, which replaces all lower ones.
+    pub(super) round: u64,
+    /// The number of tells before the command in this round.
+    pub(super) index: u64,
+    pub(super) is_tell: bool,
 }
 
 /// A command for an entity on the receiving node.
@@ -65,6 +86,9 @@ pub(super) struct Ask {
     /// Encoded in front of the metadata.
     #[serde(skip)]
     pub(super) ack: Ack,
+    /// Encoded in front of the frame.
+    #[serde(skip)]
+    pub(super) place: Option<Place>,
 }
 
 /// The entity that delivers a command, and the data that identifies duplicates.
@@ -254,10 +278,17 @@ impl Sender {
 impl Frame {
     pub(super) fn encode(&self) -> Result<Bytes, String> {
         match self {
-            Frame::Ask(ask) => ask.pack(if ask.lease_read { 4 } else { 1 }, ask),
+            Frame::Ask(ask) => {
+                let frame = ask.pack(if ask.lease_read { 4 } else { 1 }, ask)?;
+                let Some(place) = &ask.place else { return Ok(frame) };
+                Ok([pack(VERSION, ORDERED, place)?, frame].concat().into())
+            }
             Frame::Ready { id, entities } => pack(VERSION, 5, &(id, entities)),
             Frame::Reply { id, reply } => pack(VERSION, 2, &(id, reply)),
             Frame::Deliver { ask, sender } => ask.pack(3, &(ask, sender)),
+            Frame::Probe => pack(VERSION, 11, &()),
+            Frame::Listening => pack(VERSION, 12, &()),
+            Frame::Leaving { id } => pack(VERSION, 13, id),
         }
     }
 
@@ -290,6 +321,16 @@ impl Frame {
 
     /// Decodes a frame. The error text is intended for the log.
     pub(super) fn decode(frame: &[u8]) -> Result<Self, String> {
+        let [VERSION, ORDERED, fields @ ..] = frame else { return Self::with_ack(frame) };
+        let (place, frame) =
+            postcard::take_from_bytes(fields).map_err(|error| error.to_string())?;
+        match Self::with_ack(frame)? {
+            Frame::Ask(ask) => Ok(Frame::Ask(Ask { place: Some(place), ..ask })),
+            _ => Err("only a caller's command can be ordered".to_owned()),
+        }
+    }
+
+    fn with_ack(frame: &[u8]) -> Result<Self, String> {
         let (ack, what, fields) = match open(VERSION, frame)? {
             (ACK_LEADER, [what, fields @ ..]) => (Ack::Leader, *what, fields),
             (ACK_ALL, [what, fields @ ..]) => (Ack::All, *what, fields),
@@ -322,6 +363,9 @@ impl Frame {
             3 => unpack(fields).map(|(ask, sender)| Frame::Deliver { ask, sender }),
             4 => unpack(fields).map(|ask| Frame::Ask(Ask { lease_read: true, ..ask })),
             5 => unpack(fields).map(|(id, entities)| Frame::Ready { id, entities }),
+            11 => unpack(fields).map(|()| Frame::Probe),
+            12 => unpack(fields).map(|()| Frame::Listening),
+            13 => unpack(fields).map(|id| Frame::Leaving { id }),
             what => Err(format!("unknown frame kind {what}")),
         }
     }
@@ -341,6 +385,7 @@ fn any_frame(frame: Frame) {
         Frame::Ask(ask) => drop(ask.target()),
         Frame::Deliver { ask, sender } => drop((ask.target(), sender.origin())),
         Frame::Ready { .. } | Frame::Reply { reply: Ok(_), .. } => {}
+        Frame::Probe | Frame::Listening | Frame::Leaving { .. } => {}
         Frame::Reply { reply: Err(rejection), .. } => {
             let entity = EntityId::new("order", "17").expect("a valid id");
             let error = rejection.ask_error(Member::new(2, 1), &entity, "Pay", &12.into());
@@ -377,6 +422,7 @@ mod tests {
             lease_read: false,
             metadata: Metadata::new(),
             ack: Ack::Quorum,
+            place: None,
         }
     }
 
@@ -435,7 +481,16 @@ mod tests {
             Frame::Reply { id: 7, reply: Err(rejection) }
         };
         let tagged = Ask { metadata: Metadata::new().with("k", "v").unwrap(), ..ask() };
-        let frames: [(Frame, &[u8]); 11] = [
+        let place = Some(Place { sender: 300, round: 2, index: 3, is_tell: true });
+        let frames: [(Frame, &[u8]); 15] = [
+            (
+                Frame::Ask(Ask { place, ..ask() }),
+                b"\x01\x0a\xac\x02\x02\x03\x01\
+                  \x01\x01\x07\x05order\x0217\x03Pay\x01\x88\x27\x01\x01r\x00\x01\x2a",
+            ),
+            (Frame::Probe, b"\x01\x0b"),
+            (Frame::Listening, b"\x01\x0c"),
+            (Frame::Leaving { id: 7 }, b"\x01\x0d\x07"),
             (
                 Frame::Ask(tagged.clone()),
                 b"\x01\x06\x01\x01k\x01v\x01\x07\x05order\x0217\x03Pay\x01\x88\x27\x01\x01r\x00\x01\x2a",

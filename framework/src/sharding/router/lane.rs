@@ -1,0 +1,518 @@
+//! The sender's side of ordered commands: one queue for each entity with unfinished tells.
+//!
+//! A lane keeps each `tell` until its result arrives. It sends them in *rounds*: a round has one
+//! path to the owner and numbers its tells, and the owner's [sequencer](super::sequencer) accepts
+//! them only in that order. A tell that is *returned* has had no effect and is sent again, before
+//! all later ones. The path changes only when no tell is left on the old one. A tell with an
+//! unknown outcome is never sent again.
+
+use std::{
+    collections::BTreeMap,
+    mem,
+    sync::{
+        Arc, Mutex, Weak,
+        atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use dashmap::DashMap;
+use duractor_journal::{
+    CommitStatus, EntityId, Member, ShardId, transport::ProtocolVersion, wait::Boxed,
+};
+use futures_util::{FutureExt, future::BoxFuture};
+use tokio::{
+    sync::Notify,
+    task::unconstrained,
+    time::{Instant, sleep, timeout_at},
+};
+
+use super::{
+    InboundCommand, MAX_WAITING, Outgoing, OwnedCommand, Router, TriedNodes,
+    retry::BACKOFF,
+    sequencer::{is_full, is_moving},
+    wire::Place,
+};
+use crate::{
+    entity::{envelope::RemoteReply, error::AskError},
+    support::{
+        locks::lock,
+        task::{AbortOnDrop, Backoff, deadline, until},
+    },
+};
+
+/// The time without a refusal after which the next one starts a new [`Recovery`].
+const CALM: Duration = Duration::from_secs(1);
+/// How long a lane that is being refused waits for the results of its other tells. An owner returns
+/// them within about a second, so after this time their frames must have been lost.
+const RESULT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long tells wait for a node that accepts them.
+const OWNER_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a node that shuts down waits for its tells, which may be stashed, and how often it
+/// checks.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+const FLUSH_INTERVAL: Duration = Duration::from_millis(5);
+
+/// A check that must pass before each attempt to send a tell.
+pub(crate) type Precondition =
+    Box<dyn Fn() -> BoxFuture<'static, Result<(), AskError>> + Send + Sync>;
+
+/// The responding node and its reply.
+type Response = Result<(Member, Bytes), AskError>;
+type Attempt = BoxFuture<'static, Response>;
+
+/// A node's lanes.
+pub(super) struct Lanes {
+    /// The random number by which owners recognize this process.
+    sender: u64,
+    /// Used for lookups only. A lane lives as long as a task uses it.
+    by_entity: DashMap<EntityId, Weak<Lane>>,
+    /// The number of unfinished tells.
+    tells: AtomicUsize,
+    rounds: AtomicU64,
+}
+
+impl Lanes {
+    pub(super) fn new(sender: u64) -> Self {
+        Self { sender, by_entity: DashMap::new(), tells: 0.into(), rounds: 1.into() }
+    }
+}
+
+struct Lane {
+    router: Arc<Router>,
+    entity: EntityId,
+    state: Mutex<State>,
+    /// Notified when unsent tells have been sent or dropped.
+    resumed: Notify,
+}
+
+struct State {
+    /// The number of the next tell.
+    told: u64,
+    /// The tells that were returned, or wait behind one. If there are any, `is_retrying` is set.
+    unsent: BTreeMap<u64, Tell>,
+    /// The tasks that wait for the results of the round's tells.
+    sent: BTreeMap<u64, AbortOnDrop>,
+    round: u64,
+    path: Path,
+    /// The index of the round's next tell.
+    next: u64,
+    is_retrying: bool,
+    recovery: Recovery,
+}
+
+/// The way to an entity's owner.
+#[derive(Clone, Copy)]
+enum Path {
+    Unknown,
+    Local,
+    Direct(Member),
+    Relayed(Member),
+}
+
+/// The state of a series of refusals and retries.
+struct Recovery {
+    backoff: Backoff,
+    tried: TriedNodes,
+    /// The time of the latest refusal or retry.
+    last: Instant,
+    /// When an owner last responded.
+    served: Instant,
+    /// When the round began.
+    begun: Instant,
+}
+
+impl Recovery {
+    fn new(now: Instant) -> Self {
+        Self { backoff: BACKOFF, tried: TriedNodes::default(), last: now, served: now, begun: now }
+    }
+}
+
+struct Tell {
+    command: OwnedCommand,
+    precondition: Option<Precondition>,
+    /// The index of its latest attempt.
+    index: u64,
+    _counted: Counted,
+}
+
+/// A guard that counts an unfinished tell.
+struct Counted(Arc<Router>);
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        self.0.lanes.tells.fetch_sub(1, Relaxed);
+    }
+}
+
+impl Router {
+    /// Sends a command after this node's earlier tells to its entity, and only logs its result.
+    /// `limit` is the maximum number of unfinished tells for that entity.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a limit is reached or the command is rejected at once. It has then had no effect.
+    pub(crate) fn tell(
+        self: &Arc<Self>,
+        outgoing: &Outgoing<'_>,
+        limit: usize,
+        precondition: Option<Precondition>,
+    ) -> Result<(), AskError> {
+        // The caller may have no runtime, or one that ends before the result arrives.
+        let _runtime = self.runtime.enter();
+        let tell =
+            Tell { _counted: self.count()?, command: outgoing.into(), precondition, index: 0 };
+        let lane = self.lane(outgoing.entity);
+        let state = &mut *lock(&lane.state);
+        let waiting = state.unsent.len() + state.sent.len();
+        if waiting >= limit.min(MAX_WAITING / 2) {
+            return Err(AskError::Busy { entity: lane.entity.clone(), waiting });
+        }
+        let number = state.told;
+        state.told += 1;
+        if !state.unsent.is_empty() {
+            state.unsent.insert(number, tell);
+            return Ok(());
+        }
+        if state.sent.is_empty() {
+            let path = lane.find_owner(&mut TriedNodes::default());
+            lane.begin_round(state, path);
+        }
+        match lane.send(state, number, tell) {
+            Some((tell, Err(error)))
+                if !is_moving(&error) && error.commit_status() == CommitStatus::None =>
+            {
+                if is_full(&error) {
+                    state.next = tell.index;
+                }
+                return Err(error);
+            }
+            Some((tell, response)) => lane.settle(state, number, tell, response),
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Returns the means to send an ask after this node's unfinished tells to its entity, if there
+    /// are any. If this node runs the entity, the command is normally enqueued immediately.
+    pub(crate) fn behind(&self, outgoing: &Outgoing<'_>, until: Instant) -> Option<Box<Behind>> {
+        if self.lanes.tells.load(Relaxed) == 0 {
+            return None;
+        }
+        let lane = self.lanes.by_entity.get(outgoing.entity)?.upgrade()?;
+        let (told, command) = (lock(&lane.state).told, OwnedCommand::from(outgoing));
+        let first = match lane.follow(told, &command, until) {
+            Some(None) => return None,
+            first => first.flatten(),
+        };
+        Some(Box::new(Behind { lane, told, command, until, first }))
+    }
+
+    /// Waits until this node's tells have finished, for at most [`FLUSH_TIMEOUT`].
+    pub(crate) async fn flush(&self) {
+        let until = deadline(FLUSH_TIMEOUT);
+        while self.lanes.tells.load(Relaxed) > 0 && Instant::now() < until {
+            sleep(FLUSH_INTERVAL).await;
+        }
+    }
+
+    /// Reserves capacity for a tell. Their senders get no backpressure from an unavailable cluster,
+    /// and would otherwise exhaust memory.
+    fn count(self: &Arc<Self>) -> Result<Counted, AskError> {
+        let open = self.lanes.tells.fetch_add(1, Relaxed);
+        let counted = Counted(self.clone());
+        if open < MAX_WAITING { Ok(counted) } else { Err(AskError::NodeBusy { open: open as u64 }) }
+    }
+
+    fn lane(self: &Arc<Self>, entity: &EntityId) -> Arc<Lane> {
+        let mut entry = self.lanes.by_entity.entry(entity.clone()).or_default();
+        if !planted!(TellOvertakes)
+            && let Some(lane) = entry.upgrade()
+        {
+            return lane;
+        }
+        let state = Mutex::new(State {
+            told: 0,
+            unsent: BTreeMap::new(),
+            sent: BTreeMap::new(),
+            round: 0,
+            path: Path::Unknown,
+            next: 0,
+            is_retrying: false,
+            recovery: Recovery::new(Instant::now()),
+        });
+        let (router, entity) = (self.clone(), entity.clone());
+        let lane = Arc::new(Lane { router, entity, state, resumed: Notify::new() });
+        *entry = Arc::downgrade(&lane);
+        lane
+    }
+}
+
+impl Drop for Lane {
+    fn drop(&mut self) {
+        self.router.lanes.by_entity.remove_if(&self.entity, |_, lane| lane.strong_count() == 0);
+    }
+}
+
+impl Lane {
+    fn shard(&self) -> ShardId {
+        self.router.map.of(&self.entity)
+    }
+
+    fn find_owner(&self, tried: &mut TriedNodes) -> Path {
+        let shard = self.shard();
+        let believed = match self.router.host.get().map(|host| host.check_owner(shard)) {
+            Some(Ok(())) => return Path::Local,
+            Some(Err(AskError::NotOwner { leader, .. })) => leader,
+            _ => None,
+        };
+        self.router.target(shard, [None, believed], tried).map_or(Path::Unknown, Path::Direct)
+    }
+
+    /// Like [`find_owner`](Self::find_owner), but avoids a missing link and records the choice.
+    fn find_next_path(&self, tried: &mut TriedNodes) -> Path {
+        let (path, before) = (self.find_owner(tried), tried.last);
+        let Path::Direct(to) = path else { return path };
+        tried.note(to);
+        let relay = self.router.choose_relay(to, before, tried);
+        relay.inspect(|relay| tried.note(*relay)).map_or(path, Path::Relayed)
+    }
+
+    fn begin_round(&self, state: &mut State, path: Path) {
+        state.round = self.router.lanes.rounds.fetch_add(1, Relaxed);
+        (state.path, state.next, state.recovery.begun) = (path, 0, Instant::now());
+    }
+
+    /// Starts an attempt at the round's next place. One on another node is sent by its first poll.
+    fn attempt(&self, state: &State, command: &OwnedCommand, until: Instant) -> Attempt {
+        let (router, command) = (self.router.clone(), command.clone());
+        let (sender, is_tell) = (router.lanes.sender, command.options.is_tell);
+        let place = Place { sender, round: state.round, index: state.next, is_tell };
+        match (state.path, self.router.host.get()) {
+            (Path::Direct(to) | Path::Relayed(to), _) => {
+                let pass_on = matches!(state.path, Path::Relayed(_));
+                Box::pin(async move {
+                    Ok((
+                        to,
+                        router.ask(to, &command.outgoing(), pass_on, Some(place), until).await?,
+                    ))
+                })
+            }
+            (Path::Local, Some(host)) => {
+                let OwnedCommand { entity, command, version, payload, options } = command;
+                let (reply, response) = RemoteReply::channel(entity.clone());
+                let inbound = InboundCommand { entity, command, version, payload, options, reply };
+                router.admit(&**host, place, inbound);
+                let entity = self.entity.clone();
+                Box::pin(async move {
+                    Ok((router.me(), response.await.map_err(|_| AskError::Lost { entity })??))
+                })
+            }
+            _ => {
+                let error = AskError::NotOwner { shard: self.shard(), leader: None };
+                Box::pin(std::future::ready(Err(error)))
+            }
+        }
+    }
+
+    /// Sends a tell. If its result is known at once, returns both for the caller to settle.
+    fn send(
+        self: &Arc<Self>,
+        state: &mut State,
+        number: u64,
+        mut tell: Tell,
+    ) -> Option<(Tell, Response)> {
+        tell.index = state.next;
+        if let Some(mut check) = tell.precondition.as_ref().map(|check| check()) {
+            let verdict = unconstrained(&mut check).now_or_never().unwrap_or_else(|| {
+                self.router.runtime.spawn(check.map(drop).boxed());
+                Err(AskError::unavailable(self.shard(), "the command has not been checked yet"))
+            });
+            if let Err(error) = verdict {
+                return Some((tell, Err(error)));
+            }
+        }
+        let mut attempt = self.attempt(state, &tell.command, deadline(Duration::MAX));
+        state.next += 1;
+        if let Some(response) = unconstrained(&mut attempt).now_or_never() {
+            return Some((tell, response));
+        }
+        let lane = self.clone();
+        let wait = async move {
+            let response = attempt.await;
+            let state = &mut *lock(&lane.state);
+            if state.sent.remove(&number).is_some() {
+                lane.settle(state, number, tell, response);
+            }
+        };
+        state.sent.insert(number, AbortOnDrop::new(&self.router.runtime.spawn(wait.boxed())));
+        None
+    }
+
+    /// Finishes a tell, or queues it again if it was returned.
+    fn settle(self: &Arc<Self>, state: &mut State, number: u64, tell: Tell, response: Response) {
+        // An older release has already accepted the later tells.
+        let waits_if_full = || match state.path {
+            Path::Direct(to) | Path::Relayed(to) => {
+                self.router.transport.version(to) >= ProtocolVersion::V7
+            }
+            Path::Local | Path::Unknown => true,
+        };
+        match response {
+            Err(error) if is_moving(&error) || (is_full(&error) && waits_if_full()) => {
+                state.next = state.next.min(tell.index);
+                state.unsent.insert(number, tell);
+                self.refused(state, &error);
+            }
+            Err(error) => {
+                let (entity, command) = (&self.entity, tell.command.command.as_str());
+                tracing::warn!(%entity, command, %error, "command sent with `tell` failed");
+            }
+            Ok(_) => self.served(state),
+        }
+    }
+
+    fn served(&self, state: &mut State) {
+        state.recovery.served = Instant::now();
+        if let Path::Direct(to) = state.path {
+            self.router.learn(self.shard(), Some(to));
+        }
+    }
+
+    /// Records that a command was not accepted, and makes sure that a task resumes the lane.
+    fn refused(self: &Arc<Self>, state: &mut State, error: &AskError) {
+        let now = Instant::now();
+        if now > mem::replace(&mut state.recovery.last, now) + CALM {
+            state.recovery = Recovery::new(now);
+        }
+        match error {
+            AskError::NotOwner { leader, .. } => self.router.learn(self.shard(), *leader),
+            error if is_full(error) => self.served(state),
+            _ => {}
+        }
+        if !mem::replace(&mut state.is_retrying, true) {
+            let (lane, mut delay) = (self.clone(), Some(state.recovery.backoff.advance()));
+            let retry = async move {
+                while let Some(after) = delay {
+                    sleep(after).await;
+                    delay = lane.resume();
+                    lane.resumed.notify_waiters();
+                }
+            };
+            self.router.runtime.spawn(retry.boxed());
+        }
+    }
+
+    /// Sends the unsent tells if that is possible now. Returns the delay before the next call,
+    /// unless none is left.
+    fn resume(self: &Arc<Self>) -> Option<Duration> {
+        let state = &mut *lock(&self.state);
+        let now = Instant::now();
+        state.recovery.last = now;
+        let Recovery { served, begun, .. } = state.recovery;
+        if now > served.max(begun) + RESULT_TIMEOUT {
+            self.abandon(mem::take(&mut state.sent).len(), "their results did not arrive");
+        }
+        if now > served + OWNER_TIMEOUT || self.router.host.get().is_some_and(|it| it.is_closed()) {
+            self.abandon(mem::take(&mut state.unsent).len(), "no owner accepted them");
+        }
+        if state.sent.is_empty() && !state.unsent.is_empty() {
+            let path = self.find_next_path(&mut state.recovery.tried);
+            self.begin_round(state, path);
+        }
+        // Later tells that are still on their way will be returned too. Earlier ones may be
+        // stashed.
+        while let Some(first) = state.unsent.first_entry()
+            && state.sent.last_key_value().is_none_or(|(last, _)| last < first.key())
+        {
+            let (number, tell) = first.remove_entry();
+            if let Some((tell, response)) = self.send(state, number, tell) {
+                self.settle(state, number, tell, response);
+            }
+            if state.unsent.contains_key(&number) {
+                break;
+            }
+        }
+        state.is_retrying = !state.unsent.is_empty();
+        state.is_retrying.then(|| state.recovery.backoff.advance())
+    }
+
+    fn abandon(&self, commands: usize, reason: &str) {
+        if commands > 0 {
+            let entity = &self.entity;
+            tracing::warn!(%entity, commands, reason, "gave up on commands sent with `tell`");
+        }
+    }
+
+    /// Starts an attempt behind the first `told` tells. Returns `None` while one of them is unsent,
+    /// and `Some(None)` if all have finished.
+    fn follow(&self, told: u64, command: &OwnedCommand, until: Instant) -> Option<Option<Attempt>> {
+        let state = lock(&self.state);
+        if state.unsent.range(..told).next().is_some() {
+            return None;
+        }
+        Some(state.sent.range(..told).next().map(|_| self.attempt(&state, command, until)))
+    }
+}
+
+/// An ask that must not overtake the tells that were unfinished when it was made.
+pub(crate) struct Behind {
+    lane: Arc<Lane>,
+    /// The number of the first later tell.
+    told: u64,
+    command: OwnedCommand,
+    until: Instant,
+    first: Option<Attempt>,
+}
+
+impl Behind {
+    /// Makes an attempt on the path of those tells. Returns `None` once they have all finished, and
+    /// the ask can take any route.
+    #[inline(never)]
+    pub(crate) fn attempt(&mut self) -> Boxed<'_, Option<Response>> {
+        let first = self.first.take();
+        let (lane, told, command, deadline) = (&self.lane, self.told, &self.command, self.until);
+        Boxed::new(async move {
+            let attempt = match first {
+                Some(first) => first,
+                None => {
+                    let next = until(&lane.resumed, || lane.follow(told, command, deadline));
+                    let Ok(next) = timeout_at(deadline, next).await else {
+                        let reason = "earlier commands sent with `tell` have not been accepted yet";
+                        return Some(Err(AskError::unavailable(lane.shard(), reason)));
+                    };
+                    next?
+                }
+            };
+            let Ok(response) = timeout_at(deadline, attempt).await else {
+                return Some(Err(AskError::Timeout { entity: lane.entity.clone() }));
+            };
+            match &response {
+                Ok(_) => lane.served(&mut lock(&lane.state)),
+                Err(error) if is_moving(error) => lane.refused(&mut lock(&lane.state), error),
+                Err(_) => {}
+            }
+            Some(response)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use duractor_journal::transport::NoPeers;
+
+    use super::*;
+    use crate::net::mock_transport::ME;
+
+    /// Cause: fire-and-forget commands to other nodes were unbounded. Consequence: a loop that sent
+    /// them exhausted memory while a shard had no leader. Fix: they are counted and limited.
+    #[tokio::test]
+    async fn fire_and_forget_commands_are_bounded() {
+        let router = Router::for_test(Arc::new(NoPeers(ME)));
+        let mut open: Vec<_> = (0..MAX_WAITING).map(|_| router.count().expect("room")).collect();
+        assert!(matches!(router.count(), Err(AskError::NodeBusy { .. })));
+        open.pop();
+        assert!(router.count().is_ok());
+    }
+}
