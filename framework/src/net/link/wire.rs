@@ -395,7 +395,7 @@ mod tests {
 
         let mut sent = Vec::new();
         send_rejection(&mut sent, &Rejection::new(Reason::Cluster, "no")).await;
-        assert_eq!(sent, b"DURALINK\x05\x01\x00\x06\x00\x04\x00\x09\x02no");
+        assert_eq!(sent, b"DURALINK\x05\x01\x00\x07\x00\x04\x00\x09\x02no");
     }
 
     #[test]
