@@ -95,7 +95,7 @@ impl Caller {
 
     /// Returns whether the caller needs the reply. The sender of a delivery does not always.
     fn wants_reply(&self) -> bool {
-        self.options.origin.as_ref().is_none_or(|origin| origin.wants_reply())
+        !self.options.is_tell && self.options.origin.as_ref().is_none_or(|it| it.wants_reply())
     }
 
     /// Sends an encoded reply to a remote caller, and returns `sent` unless the caller is gone.

@@ -372,6 +372,10 @@ impl Node {
                 service.stop().await;
             }
         }
+        let router = self.shared.router.as_ref().filter(|_| is_open);
+        if let Some(router) = router {
+            router.flush().await;
+        }
         if self.shared.close() {
             tracing::info!("the node is shutting down");
         }
@@ -388,6 +392,9 @@ impl Node {
         let _ = self.root.stop_and_wait(None, None).await;
         self.forget_all();
         self.shared.release_shards();
+        if let Some(router) = router {
+            router.leave().await;
+        }
         self.shared.journal.shutdown().await;
         self.shared.snapshots.shutdown().await;
         self.metrics.publish();

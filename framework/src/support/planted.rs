@@ -104,5 +104,7 @@ duractor_journal::planted_bugs! {
         StaleTakesOver,
         /// A node that was alone starts from an old copy, although the witness has moved on.
         OldClaimAccepted,
+        /// Each command sent with `tell` is retried alone.
+        TellOvertakes,
     }
 }

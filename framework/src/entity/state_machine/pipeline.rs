@@ -212,6 +212,8 @@ impl Pipeline {
             ReplyKind::Read if self.failed.is_none() && self.popped >= self.confirmed => {
                 return None;
             }
+            ReplyKind::Read if self.failed.is_some() => self.keep_tell_in_order()?,
+            ReplyKind::Unconfirmed(_) => self.keep_tell_in_order()?,
             _ => {}
         }
         let held = self.entries.pop_front()?;
@@ -230,6 +232,28 @@ impl Pipeline {
             self.entries.shrink_to(IDLE_CAPACITY);
         }
         Some(Released { held, error })
+    }
+
+    /// Makes a first entry that is a failed `tell` without events share the outcome of the batches
+    /// around it. Its sender repeats a tell that had no effect, which must not happen after a later
+    /// command may have taken effect. Returns `None` while the next batch is in flight.
+    fn keep_tell_in_order(&mut self) -> Option<()> {
+        let first = self.entries.front()?;
+        if !first.envelope.as_ref().is_some_and(|envelope| envelope.options().is_tell) {
+            return Some(());
+        }
+        if let (ReplyKind::Unconfirmed(error), None) = (&first.what, &self.failed) {
+            let is_batch =
+                |what: &&ReplyKind| matches!(what, ReplyKind::Write(_) | ReplyKind::Written(_));
+            self.failed = match self.entries.iter().map(|held| &held.what).find(is_batch) {
+                // A commit proves that this node was still the owner.
+                Some(ReplyKind::Written(result)) => result.clone().err(),
+                Some(_) => return None,
+                None => Some(error.clone()),
+            };
+        }
+        self.entries.front_mut()?.what = ReplyKind::Repeat;
+        Some(())
     }
 
     /// Removes all remaining entries, whose outcomes will never be reported.

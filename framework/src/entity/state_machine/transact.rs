@@ -451,6 +451,7 @@ impl StateMachine {
     }
 
     fn reject(&mut self, mut envelope: BoxEnvelope, error: AskError) -> Decision {
+        envelope.options().note_refusal();
         envelope.reject(error);
         self.reply(ReplyKind::Read, envelope)
     }

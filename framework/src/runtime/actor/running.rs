@@ -12,7 +12,10 @@ use tokio::time::Instant;
 use super::{End, Incarnation, command_span};
 use crate::{
     entity::{
-        erased_effect::BoxEnvelope, error::AskError, metadata::Metadata, state_machine::Decision,
+        erased_effect::{BoxEnvelope, Ticket},
+        error::AskError,
+        metadata::Metadata,
+        state_machine::Decision,
     },
     runtime::{
         mailbox::{Turn, Work},
@@ -90,6 +93,9 @@ impl Incarnation {
         }
         if envelope.options().is_expired(now) {
             return self.mailbox.reject(envelope, expired());
+        }
+        if envelope.options().is_revoked() {
+            return self.mailbox.reject(envelope, Ticket::out_of_order(self.mailbox.shard()));
         }
         core.set_backpressure(self.mailbox.kind.shared.journal.shortage(self.mailbox.shard()));
         if envelope.options().lease_read {

@@ -96,10 +96,12 @@ impl Mailbox {
         was_woken
     }
 
-    /// Returns whether the caller of any queued command will still be waiting at that time.
+    /// Returns whether the caller of any queued command will still be waiting at that time. A
+    /// `tell` waits without limit.
     pub(crate) fn is_awaited_after(&self, time: Instant) -> bool {
         let waits = |envelope: &BoxEnvelope| {
-            envelope.options().deadline.is_some_and(|deadline| deadline > time)
+            let options = envelope.options();
+            options.is_tell || options.deadline.is_some_and(|deadline| deadline > time)
         };
         self.lock().queue.iter().any(waits)
     }
