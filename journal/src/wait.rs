@@ -1,4 +1,4 @@
-//! Waiting for a condition.
+//! Waiting for a condition, and boxed futures that keep generic code small.
 
 use std::{
     pin::{Pin, pin},
@@ -7,7 +7,7 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
-use tokio::sync::Notify;
+use tokio::{sync::Notify, task::JoinHandle};
 
 /// Waits until `check` returns `Some`. Calls it immediately and again after every notification.
 pub async fn until<T>(changed: &Notify, check: impl Fn() -> Option<T>) -> T {
@@ -20,6 +20,11 @@ pub async fn until<T>(changed: &Notify, check: impl Fn() -> Option<T>) -> T {
         }
         changed.await;
     }
+}
+
+/// Spawns a boxed future. Boxing keeps Tokio's task code from being compiled for each future type.
+pub fn spawn<T: Send + 'static>(work: BoxFuture<'static, T>) -> JoinHandle<T> {
+    tokio::spawn(work)
 }
 
 /// A boxed future that keeps a large `async fn` from being compiled in its callers' crates.

@@ -18,6 +18,7 @@ use duractor::{
     restore::Restorer,
 };
 use duractor_backup::{Backup, BackupSetup, site::Site};
+use duractor_journal::wait::spawn;
 use futures_util::{FutureExt, future::BoxFuture};
 use sd_notify::NotifyState;
 use tokio::{net::TcpListener, sync::oneshot, time::sleep};
@@ -154,7 +155,7 @@ impl Admin {
         let dropped = dropped.shared();
         let inner =
             Arc::new(Inner { context, router, queries, tls, backups, link, dropped, _alive });
-        crate::spawn(keep_reloading(Arc::downgrade(&inner), watcher));
+        spawn(Box::pin(keep_reloading(Arc::downgrade(&inner), watcher)));
         Ok(Self(inner))
     }
 
@@ -204,7 +205,7 @@ impl Admin {
             routes.fallback(reject(ErrorCode::NotFound, "no such route; see /openapi.json"));
         let stop = dropped.clone().map(drop).boxed();
         let strangers = Some(Strangers::new(BOUNDS.count));
-        crate::spawn(serve_with(listener, tls.clone(), strangers, routes, BOUNDS, stop));
+        spawn(Box::pin(serve_with(listener, tls.clone(), strangers, routes, BOUNDS, stop)));
         tracing::info!(address = %bound, tls = tls.is_some(), "the admin API is listening");
         Ok(Some(bound))
     }
@@ -265,13 +266,13 @@ impl Admin {
         if let Some(keyring) = node.keyring() {
             let node = node.clone();
             let follow = context.audit.follow(keyring);
-            crate::spawn(async move {
+            spawn(Box::pin(async move {
                 tokio::select! {
                     biased;
                     () = node.stopping() => {}
                     () = follow => {}
                 }
-            });
+            }));
         } else if context.policy().config.encryption.is_enabled() {
             tracing::error!(
                 "encryption is configured, but the node's data is not encrypted; pass the \
@@ -279,9 +280,9 @@ impl Admin {
             );
         }
         webhook::start(context.clone(), node.clone());
-        crate::spawn(sample_machine(context.clone(), node.clone()));
+        spawn(Box::pin(sample_machine(context.clone(), node.clone())));
         let (admin, node) = (self.clone(), node.clone());
-        crate::spawn(async move {
+        spawn(Box::pin(async move {
             tokio::select! {
                 biased;
                 () = node.stopping() => {}
@@ -289,7 +290,7 @@ impl Admin {
             }
             admin.announce_stop();
             node.stopped().await;
-        });
+        }));
     }
 
     /// Sets whether the application is ready, which `/readyz` requires in addition to the node.

@@ -46,8 +46,3 @@ pub use admin::{Admin, WithAdmin};
 pub use error::AdminError;
 pub use logged::log_recorder;
 pub use logging::log_filter;
-
-/// Spawns a task. Boxing keeps Tokio's task code from being compiled for each future type.
-fn spawn(task: impl Future<Output = ()> + Send + 'static) {
-    tokio::spawn(futures_util::FutureExt::boxed(task));
-}

@@ -9,6 +9,7 @@ use axum::{
     http::{HeaderValue, Method, Request, StatusCode, Uri, header},
 };
 use duractor::{Node, NodeEventKind as Kind, NodeEvents, Timestamp, config::AdminSection};
+use duractor_journal::wait::spawn;
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -122,13 +123,13 @@ pub(crate) fn start(context: Shared, node: Node) {
             events = subscribe();
         }
     };
-    crate::spawn(async move {
+    spawn(Box::pin(async move {
         tokio::select! {
             biased;
             () = node.stopped() => {}
             () = run => {}
         }
-    });
+    }));
 }
 
 /// Posts events in order, until they end or the URL is cleared.

@@ -70,8 +70,3 @@ pub use location::Location;
 pub use restore::{Progress, Restore, Restored, Target};
 pub use tier::TierLocation;
 pub use verify::{Verified, Verify};
-
-/// Spawns a task. Boxing keeps Tokio's task code from being compiled for each future type.
-fn spawn(task: impl Future<Output = ()> + Send + 'static) {
-    tokio::spawn(futures_util::FutureExt::boxed(task));
-}

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-pub(crate) use duractor_journal::wait::until;
+pub(crate) use duractor_journal::wait::{spawn, until};
 use futures_util::{FutureExt, future::BoxFuture};
 use tokio::{
     task::{AbortHandle, JoinHandle},
@@ -48,11 +48,6 @@ impl Backoff {
         let doubled = (self.delay * 2).min(self.max);
         std::mem::replace(&mut self.delay, doubled)
     }
-}
-
-/// Spawns a boxed future. Boxing keeps Tokio's task code from being compiled for each future type.
-pub(crate) fn spawn<T: Send + 'static>(work: BoxFuture<'static, T>) -> JoinHandle<T> {
-    tokio::spawn(work)
 }
 
 /// Polls `work` once inline, and spawns it if it is not finished. Spawned tasks may resume in any

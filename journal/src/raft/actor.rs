@@ -16,11 +16,12 @@ use super::{
     recovery_query,
     registry::ReplicaRegistry,
     replica::{Replica, ReplicaParts},
-    runtime::spawn,
     status::{GroupStatus, Role},
     wire::Beat,
 };
-use crate::{buggify::buggify, journal::Ownership, log::group_log::GroupLog, transport::Member};
+use crate::{
+    buggify::buggify, journal::Ownership, log::group_log::GroupLog, transport::Member, wait::spawn,
+};
 
 /// How long a group may stay in joint consensus before the leader completes the change itself.
 const JOINT_CONSENSUS_TIMEOUT: Duration = Duration::from_secs(1);

@@ -15,7 +15,6 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::BoxFuture;
 use openraft_rt::{
     AsyncRuntime, OptionalSend, OptionalSync,
     watch::{RecvError, SendError, Watch, WatchReceiver, WatchSender},
@@ -24,6 +23,7 @@ use openraft_rt_tokio::{TokioInstant, TokioMpsc, TokioMutex, TokioOneshot, Tokio
 use rand::{SeedableRng, rand_core::TryRng, rngs::SmallRng};
 
 use super::locks::lock;
+use crate::wait::spawn;
 
 thread_local! {
     static RNG: RefCell<Option<SmallRng>> = const { RefCell::new(None) };
@@ -66,11 +66,6 @@ impl TryRng for ThreadRng {
     fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), Self::Error> {
         draw(|rng| rng.try_fill_bytes(bytes))
     }
-}
-
-/// Spawns a boxed future. Boxing keeps Tokio's task code from being compiled for each future type.
-pub(super) fn spawn<T: Send + 'static>(work: BoxFuture<'static, T>) -> tokio::task::JoinHandle<T> {
-    tokio::spawn(work)
 }
 
 /// The deterministic runtime; see the module documentation.

@@ -6,6 +6,7 @@
 use std::{pin::pin, sync::Arc, time::Duration};
 
 use axum::{BoxError, Extension, Router, body::Body, serve::Listener};
+use duractor_journal::wait::spawn;
 use futures_util::{
     FutureExt, StreamExt,
     future::{BoxFuture, Shared},
@@ -85,7 +86,7 @@ pub(crate) async fn serve_with(
         let slot = strangers.as_ref().map(|strangers| strangers.add(address.ip()));
         let routes = slot.iter().fold(routes.clone(), |it, slot| it.layer(Extension(slot.clone())));
         let served = serve_stream(stream, tls.clone(), routes, head, stop.clone());
-        crate::spawn(async move {
+        spawn(Box::pin(async move {
             match slot {
                 None => served.await,
                 Some(slot) => tokio::select! {
@@ -95,7 +96,7 @@ pub(crate) async fn serve_with(
                 },
             }
             drop(permit);
-        });
+        }));
     }
     drop(listener);
     // All permits are available once every connection has closed.

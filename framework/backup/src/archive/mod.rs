@@ -19,7 +19,7 @@ use duractor::{
     BackupHooks, BackupReadings, Node, cluster::NodeQuery, config::BackupSection, erasure::Erasure,
     site::SiteRole,
 };
-use duractor_journal::{EntityId, ShardId, Timestamp};
+use duractor_journal::{EntityId, ShardId, Timestamp, wait::spawn};
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
@@ -74,14 +74,14 @@ impl Backup {
         let backup = Self(context);
         let hooks = Arc::new(backup.clone());
         node.attach_backup(Arc::<Self>::downgrade(&hooks));
-        crate::spawn(async move {
+        spawn(Box::pin(async move {
             tokio::select! {
                 biased;
                 () = hooks.0.node.stopped() => {}
                 () = hooks.follow_leader() => {}
                 () = lead_when_elected(&hooks.0) => {}
             }
-        });
+        }));
         backup
     }
 

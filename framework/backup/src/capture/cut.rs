@@ -12,7 +12,7 @@ use std::{
 };
 
 use duractor::{Node, cluster::NodeQuery};
-use duractor_journal::{Hold, Member, Ownership, Position, ShardId};
+use duractor_journal::{Hold, Member, Ownership, Position, ShardId, wait::spawn};
 use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
@@ -105,10 +105,10 @@ impl Call<()> for HoldWrites {
         let journal = context.node.journal();
         let holds = self.shards.iter().map(|shard| journal.hold(*shard).map(|it| (*shard, it)));
         context.holds().insert(self.cut, holds.collect::<Result<_, _>>()?);
-        crate::spawn(async move {
+        spawn(Box::pin(async move {
             sleep(Duration::from_millis(self.limit_ms).min(MAX_HOLD)).await;
             context.holds().remove(&self.cut);
-        });
+        }));
         Ok(())
     }
 }

@@ -14,7 +14,7 @@ use std::{
 use duractor::Node;
 use duractor_journal::{
     AppendBatch, EntityId, Journal, JournalError, NewEvent, Position, ReplayRange, Seq, ShardId,
-    Term, Timestamp,
+    Term, Timestamp, wait::spawn,
 };
 use futures_util::TryStreamExt;
 use serde::{Deserialize, Serialize};
@@ -149,7 +149,7 @@ impl History {
             // This may wait for other nodes, and the next summary makes up for a failure.
             let runtime = node.site_runtime();
             let to = Seq(seq.0 - KEPT_RECORDS);
-            crate::spawn(async move { drop(runtime.trim_entity(entity, to).await) });
+            spawn(Box::pin(async move { drop(runtime.trim_entity(entity, to).await) }));
         }
         Ok((writer, seq))
     }

@@ -29,6 +29,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use duractor::{AskError, Node};
+use duractor_journal::wait::spawn;
 use futures_util::{
     StreamExt, TryStreamExt,
     stream::{self, BoxStream},
@@ -85,13 +86,13 @@ impl Site {
         let context = Arc::new(Context::new(node, link, backups));
         context.runtime.attach(Arc::<Context>::downgrade(&context));
         let site = Self(context.clone());
-        crate::spawn(async move {
+        spawn(Box::pin(async move {
             tokio::select! {
                 biased;
                 () = context.node.stopped() => {}
                 () = tasks::run(&context) => {}
             }
-        });
+        }));
         Ok(site)
     }
 

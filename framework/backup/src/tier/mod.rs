@@ -13,6 +13,7 @@ use duractor_journal::{
     Env,
     encryption::Keyring,
     tier::{Pending, TierError, TierStore},
+    wait::spawn,
 };
 use futures_util::{FutureExt, TryStreamExt};
 use tokio::{
@@ -104,7 +105,7 @@ impl TierLocation {
         let repairs = self.start_repairs(log.clone());
         tier.attach(Arc::new(self));
         let node = node.clone();
-        crate::spawn(async move {
+        spawn(Box::pin(async move {
             let members = async {
                 match node.cluster() {
                     Some(cluster) => members::run(&node, cluster, &*store, &log).await,
@@ -117,7 +118,7 @@ impl TierLocation {
                 () = members => {}
             }
             repairs.inspect(JoinHandle::abort);
-        });
+        }));
     }
 
     /// Keeps repairing the objects below `prefix`, if the location is redundant.

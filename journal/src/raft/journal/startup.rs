@@ -31,12 +31,13 @@ use crate::{
         registry::ReplicaRegistry,
         repair_worker::RepairWorker,
         replica::ReplicaParts,
-        runtime::{self, spawn},
+        runtime,
         scrub::Scrub,
         status::Replication,
         supervisor::{Common, Supervisor, SupervisorMessage},
     },
     transport::{Member, NoPeers},
+    wait::spawn,
 };
 
 type Opened = Result<Arc<LogJournal>, JournalError>;
