@@ -8,6 +8,8 @@ use duractor_journal::{EntityId, EventRecord, RequestId, Seq, Timestamp};
 use futures_util::TryStreamExt;
 use serde::Serialize;
 
+#[cfg(feature = "planted")]
+pub use crate::support::counted::take_visits;
 pub use crate::{
     codec::command::{decode_reply, encode_reply},
     entity::{

@@ -34,6 +34,8 @@ struct Table {
     overflowing: BTreeSet<EntityId>,
     /// Entities on any node whose incoming deliveries add to a backlog, each with its source.
     feeding: BTreeMap<EntityId, EntityId>,
+    /// The receiver that blocks the outbox of each source, if that is known.
+    blockers: BTreeMap<EntityId, EntityId>,
 }
 
 impl Table {
@@ -77,6 +79,11 @@ impl Backlogs {
         BacklogGuard { backlogs: self.clone(), source: entity.clone(), is_own: true }
     }
 
+    /// Returns the receiver that blocks the outbox of a source.
+    pub(crate) fn blocker(&self, source: &EntityId) -> Option<EntityId> {
+        self.lock_if_any()?.blockers.get(source).cloned()
+    }
+
     /// Records that `sender` feeds the backlog of `receiver`, if that still has one.
     pub(crate) fn feed(&self, sender: &EntityId, receiver: &EntityId) {
         let mut table = lock(&self.table);
@@ -102,11 +109,25 @@ impl Backlogs {
     }
 }
 
+impl BacklogGuard {
+    /// Records which receiver blocks the source's outbox.
+    pub(crate) fn set_blocker(&self, receiver: Option<&EntityId>) {
+        let blockers = &mut lock(&self.backlogs.table).blockers;
+        match receiver {
+            Some(receiver) => blockers.insert(self.source.clone(), receiver.clone()),
+            None => blockers.remove(&self.source),
+        };
+    }
+}
+
 impl Drop for BacklogGuard {
     fn drop(&mut self) {
         let mut table = lock(&self.backlogs.table);
         if self.is_own {
             table.overflowing.remove(&self.source);
+        }
+        if !table.overflowing.contains(&self.source) {
+            table.blockers.remove(&self.source);
         }
         table.feeding.retain(|_, source| *source != self.source);
         let any = !table.overflowing.is_empty() || !table.feeding.is_empty();

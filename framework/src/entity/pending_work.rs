@@ -1,5 +1,7 @@
 //! A view of an entity's pending work, for operators and tests.
 
+use std::collections::BTreeMap;
+
 use duractor_journal::{EntityId, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -83,6 +85,14 @@ impl PendingDelivery {
 }
 
 impl PendingWork {
+    /// See [`SystemState::blocking_receiver`].
+    pub(crate) fn blocking_receiver(&self) -> Option<&EntityId> {
+        let mut counts = BTreeMap::<_, usize>::new();
+        self.deliveries.iter().for_each(|delivery| *counts.entry(&delivery.to).or_default() += 1);
+        let (receiver, count) = counts.into_iter().max_by_key(|(_, count)| *count)?;
+        (count >= self.calls.len()).then_some(receiver)
+    }
+
     pub(crate) fn of(meta: &SystemState) -> Self {
         let delivery = PendingDelivery::of;
         let mut all = Self::default();

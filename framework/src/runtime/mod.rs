@@ -35,6 +35,7 @@ pub(crate) mod sending;
 pub(crate) mod service;
 pub(crate) mod split;
 pub(crate) mod stale_read;
+pub(crate) mod stored_reply;
 pub(crate) mod supervisor;
 pub(crate) mod system_commands;
 pub(crate) mod tenant_limiter;

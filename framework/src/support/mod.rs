@@ -1,6 +1,7 @@
 //! Layer 1: task and lock helpers, detection of clock steps, and test instrumentation.
 
 pub(crate) mod clock_step;
+pub(crate) mod counted;
 pub(crate) mod coverage;
 pub(crate) mod hangup;
 pub(crate) mod hash;

@@ -5,7 +5,8 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 use duractor_journal::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{Section, call::Call};
+use super::{Section, call::Call, timetable::Timetable};
+use crate::support::counted::Counted;
 
 /// The cluster level from which every member can replay the events of activities.
 pub(crate) const ACTIVITY_LEVEL: u16 = 7;
@@ -62,16 +63,31 @@ impl fmt::Debug for CallFilter {
 pub(crate) struct Activities {
     /// The highest number assigned to a call or a change.
     pub(super) last: u64,
-    pub(super) pending: BTreeMap<u64, PendingCall>,
+    pub(super) pending: BTreeMap<u64, Counted<PendingCall>>,
+    pub(super) timetable: Timetable,
 }
 
 impl Activities {
-    pub(super) fn section(&self) -> Section {
-        Section::Activities { last: self.last, pending: self.pending.clone().into_iter().collect() }
+    pub(super) fn new(last: u64, pending: Vec<(u64, PendingCall)>) -> Self {
+        let mut all = Self { last, ..Self::default() };
+        pending.into_iter().for_each(|(number, call)| all.insert(number, call));
+        all
     }
 
-    pub(super) fn due(&self) -> Option<Timestamp> {
-        self.pending.values().map(|call| call.due).min()
+    pub(super) fn section(&self) -> Section {
+        let pending = self.pending.iter().map(|(number, call)| (*number, call.0.clone()));
+        Section::Activities { last: self.last, pending: pending.collect() }
+    }
+
+    fn insert(&mut self, number: u64, call: PendingCall) {
+        self.timetable.insert((call.due, number), call.revision);
+        self.pending.insert(number, Counted(call));
+    }
+
+    pub(super) fn remove(&mut self, number: u64) -> Option<PendingCall> {
+        let Counted(call) = self.pending.remove(&number)?;
+        self.timetable.remove(call.revision);
+        Some(call)
     }
 
     pub(super) fn add(&mut self, number: u64, key: CallKey, input: Call, since: Timestamp) {
@@ -87,22 +103,24 @@ impl Activities {
             stop: None,
             wants_result: true,
         };
-        self.pending.insert(number, call);
+        self.insert(number, call);
     }
 
     /// Makes a call due at once, and stops it if `stop` is set. A stop is never undone.
     pub(super) fn change(&mut self, number: u64, revision: u64, stop: Option<Stop>) {
         self.last = self.last.max(revision);
-        let Some(call) = self.pending.get_mut(&number) else { return };
-        (call.revision, call.due, call.stop) = (revision, Timestamp(0), call.stop.take().or(stop));
+        let Some(call) = self.remove(number) else { return };
+        let stop = call.stop.or(stop);
+        self.insert(number, PendingCall { revision, due: Timestamp(0), stop, ..call });
     }
 
     pub(super) fn failed(&mut self, number: u64, attempt: FailedAttempt) {
-        let Some(call) = self.pending.get_mut(&number) else { return };
+        let Some(mut call) = self.remove(number) else { return };
         (call.failures, call.last_error) = (call.failures.saturating_add(1), Some(attempt.error));
         // A change during the attempt takes effect without a delay.
         if call.revision == attempt.revision {
             call.due = attempt.retry_at;
         }
+        self.insert(number, call);
     }
 }

@@ -20,6 +20,9 @@ use crate::entity::settings::EntitySettings;
 /// still be in flight, and would otherwise be abandoned. Two nodes' clocks may differ by up to this
 /// much.
 const QUIET_MS: u64 = 2 * 60 * 60 * 1000;
+/// How long a reply is kept. The receiver never learns that the sender has handled it, and a later
+/// duplicate finds it in the journal.
+const REPLY_AGE_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// The newest delivery from one sender. This type is stored, so its fields must stay in this order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,7 +30,7 @@ pub(crate) struct LastDelivery {
     pub(crate) number: u64,
     /// When the delivery was executed.
     pub(crate) at: Timestamp,
-    /// The reply, if the sender wants it.
+    /// The reply, if the sender wants it and it has not expired.
     pub(crate) reply: Option<Bytes>,
 }
 
@@ -35,7 +38,7 @@ pub(crate) struct LastDelivery {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum DedupResult {
     New,
-    /// The delivery was already executed. Contains the reply if it was stored.
+    /// The delivery was already executed. Contains the reply if it is kept.
     Repeat(Option<Bytes>),
     /// It is no longer known whether the delivery was executed.
     TooLate,
@@ -47,6 +50,8 @@ pub(crate) struct Inbox {
     senders: BTreeMap<EntityId, LastDelivery>,
     /// The senders ordered by last activity, oldest first.
     by_age: BTreeSet<(Timestamp, EntityId)>,
+    /// Like `by_age`, for the senders whose replies are kept.
+    replied: BTreeSet<(Timestamp, EntityId)>,
     /// Deliveries created up to this time may be from an evicted sender. 0 if none was evicted.
     forgotten: Timestamp,
 }
@@ -55,7 +60,9 @@ impl Inbox {
     pub(super) fn new(senders: Vec<(EntityId, LastDelivery)>, forgotten: Timestamp) -> Self {
         let senders: BTreeMap<_, _> = senders.into_iter().collect();
         let by_age = senders.iter().map(|(id, last)| (last.at, id.clone())).collect();
-        Self { senders, by_age, forgotten }
+        let replied = senders.iter().filter(|(_, last)| last.reply.is_some());
+        let replied = replied.map(|(id, last)| (last.at, id.clone())).collect();
+        Self { senders, by_age, replied, forgotten }
     }
 
     pub(super) fn section(&self) -> Section {
@@ -95,20 +102,33 @@ impl Inbox {
 
     pub(super) fn add(&mut self, from: EntityId, last: LastDelivery, settings: &EntitySettings) {
         if let Some(before) = self.senders.get(&from) {
-            self.by_age.remove(&(before.at, from.clone()));
+            let key = (before.at, from.clone());
+            self.by_age.remove(&key);
+            self.replied.remove(&key);
         } else {
             while self.senders.len() >= settings.senders && self.can_evict(last.at) {
                 self.forget();
             }
         }
         self.by_age.insert((last.at, from.clone()));
+        self.replied.extend(last.reply.is_some().then(|| (last.at, from.clone())));
         self.senders.insert(from, last);
+    }
+
+    /// Drops the old replies. Their deliveries are still recognized as duplicates.
+    pub(super) fn expire_replies(&mut self, now: Timestamp) {
+        while self.replied.first().is_some_and(|(at, _)| at.0.saturating_add(REPLY_AGE_MS) < now.0)
+            && let Some((_, sender)) = self.replied.pop_first()
+        {
+            self.senders.entry(sender).and_modify(|last| last.reply = None);
+        }
     }
 
     /// Evicts the sender that has been quiet longest.
     fn forget(&mut self) {
         let Some((at, id)) = self.by_age.pop_first() else { return };
         let Some(evicted) = self.senders.remove(&id) else { return };
+        self.replied.remove(&(at, id));
         // If this sender's clock was far ahead, all other senders' deliveries would otherwise look
         // too old.
         let latest = Timestamp(at.0.saturating_add(QUIET_MS));

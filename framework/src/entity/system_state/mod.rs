@@ -14,6 +14,7 @@
 //! | `retry` | retrying an abandoned delivery |
 //! | `reminders` | commands that the entity sends itself later |
 //! | `activities` | calls to outside systems, until their results are handled |
+//! | `timetable` | the index of reminders or calls by their due times |
 //! | `deletion` | whether the entity is deleted |
 //! | `held` | the preparation of an undecided transaction |
 //! | `inherited` | the metadata of deliveries and of that preparation |
@@ -31,6 +32,7 @@ pub(crate) mod outbox;
 pub(crate) mod reminders;
 mod requests;
 pub(crate) mod retry;
+pub(crate) mod timetable;
 
 use std::collections::BTreeMap;
 
@@ -45,6 +47,7 @@ use self::{
     inherited::Inherited,
     outbox::{DeadLetter, Outbox, Pending},
     reminders::{Reminder, Reminders},
+    timetable::Timetable,
 };
 pub(crate) use self::{
     call::{Call, Then},
@@ -56,6 +59,7 @@ use crate::{
     Event,
     codec::CodecError,
     entity::{multi_site::stamp::Clock, settings::EntitySettings},
+    support::counted::Counted,
 };
 
 /// The name prefix of the framework's own kinds, events and commands.
@@ -192,9 +196,26 @@ impl SystemState {
     }
 
     /// Returns the incomplete calls to activities, by number.
-    pub(crate) fn calls(&self) -> &BTreeMap<u64, PendingCall> {
-        const NONE: &BTreeMap<u64, PendingCall> = &BTreeMap::new();
+    pub(crate) fn calls(&self) -> &BTreeMap<u64, Counted<PendingCall>> {
+        const NONE: &BTreeMap<u64, Counted<PendingCall>> = &BTreeMap::new();
         self.parts.as_ref().map_or(NONE, |parts| &parts.activities.pending)
+    }
+
+    pub(crate) fn call_timetable(&self) -> Option<&Timetable> {
+        self.parts.as_ref().map(|parts| &parts.activities.timetable)
+    }
+
+    /// Returns the receiver with the most pending deliveries, unless more calls are pending.
+    pub(crate) fn blocking_receiver(&self) -> Option<&EntityId> {
+        let (count, receiver) = self.outbox()?.longest_queue()?;
+        (*count >= self.calls().len()).then_some(receiver)
+    }
+
+    /// Drops the replies to deliveries that were executed long ago.
+    pub(crate) fn expire_replies(&mut self, now: Timestamp) {
+        if let Some(parts) = &mut self.parts {
+            parts.inbox.expire_replies(now);
+        }
     }
 
     /// Returns the events that a multi-site entity has applied.
@@ -238,7 +259,8 @@ impl SystemState {
         let parts = self.parts.as_ref()?;
         // A prepared entity must query the decision if it receives none.
         let due_now = !parts.outbox.is_empty() || parts.prepared.held.is_some();
-        let later = || parts.reminders.due().into_iter().chain(parts.activities.due()).min();
+        let timetables = [parts.reminders.timetable(), &parts.activities.timetable];
+        let later = || timetables.into_iter().filter_map(Timetable::first).min();
         if due_now { Some(Timestamp(0)) } else { later() }
     }
 
@@ -261,7 +283,7 @@ impl SystemState {
             Reserved::Remind { name, id, due, every_ms, call } => {
                 reminders.set(name, Reminder { id, due, every_ms, call });
             }
-            Reserved::ReminderCancelled { name } => reminders.cancel(&name),
+            Reserved::ReminderCancelled { name } => drop(reminders.remove(&name)),
             Reserved::Reminded { id, .. } => reminders.fired(id, at),
             Reserved::Prepared { number, id, attempt, patience_ms, events, reply } => {
                 prepared.prepared(Preparation { number, id, attempt, patience_ms, events, reply });
@@ -278,7 +300,7 @@ impl SystemState {
             Reserved::CallChanged { number, revision, stop } => {
                 activities.change(number, revision, stop)
             }
-            Reserved::CallEnded { number } => drop(activities.pending.remove(&number)),
+            Reserved::CallEnded { number } => drop(activities.remove(number)),
         }
     }
 
@@ -321,8 +343,7 @@ impl SystemState {
                         parts.prepared = Preparations { last, held }
                     }
                     Section::Activities { last, pending } => {
-                        parts.activities =
-                            Activities { last, pending: pending.into_iter().collect() };
+                        parts.activities = Activities::new(last, pending);
                     }
                     Section::Sites { clock } => parts.clock = Some(Box::new(clock)),
                     Section::Deletion { at, marked } => {

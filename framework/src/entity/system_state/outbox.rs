@@ -9,6 +9,7 @@ use super::{
     Section,
     call::{Call, Then},
 };
+use crate::support::counted::Counted;
 
 /// The number of recent dead letters that are always kept. All are counted.
 pub(crate) const MIN_DEAD_LETTERS: usize = 16;
@@ -46,16 +47,25 @@ pub(crate) struct DeadLetter {
     pub(crate) reason: String,
 }
 
+impl DeadLetter {
+    fn bytes(&self) -> usize {
+        self.pending.call.payload.len() + self.reason.len()
+    }
+}
+
 /// An entity's outgoing deliveries. Numbers increase across all receivers, and therefore also per
 /// receiver.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     last: u64,
-    pending: BTreeMap<u64, Pending>,
-    /// The receivers and numbers of the pending deliveries.
-    by_receiver: BTreeSet<(EntityId, u64)>,
+    pending: BTreeMap<u64, Counted<Pending>>,
+    /// The numbers of each receiver's pending deliveries.
+    by_receiver: BTreeMap<EntityId, BTreeSet<u64>>,
+    /// The receivers, by how many deliveries are pending.
+    by_count: BTreeSet<(usize, EntityId)>,
     dead: u64,
     letters: VecDeque<DeadLetter>,
+    letter_bytes: usize,
 }
 
 impl Outbox {
@@ -65,13 +75,14 @@ impl Outbox {
         dead: u64,
         letters: Vec<DeadLetter>,
     ) -> Self {
-        let pending: BTreeMap<_, _> = pending.into_iter().collect();
-        let by_receiver = pending.iter().map(|(number, it)| (it.to.clone(), *number)).collect();
-        Self { last, pending, by_receiver, dead, letters: letters.into() }
+        let letter_bytes = letters.iter().map(DeadLetter::bytes).sum();
+        let mut all = Self { last, dead, letters: letters.into(), letter_bytes, ..Self::default() };
+        pending.into_iter().for_each(|(number, pending)| all.add(number, pending));
+        all
     }
 
     pub(super) fn section(&self) -> Section {
-        let pending = self.pending.clone().into_iter().collect();
+        let pending = self.pending.iter().map(|(number, it)| (*number, it.0.clone())).collect();
         let letters = self.letters.clone().into();
         Section::Outbox { last: self.last, pending, dead: self.dead, letters }
     }
@@ -86,14 +97,19 @@ impl Outbox {
     }
 
     /// Returns the incomplete deliveries by number.
-    pub(crate) fn pending(&self) -> &BTreeMap<u64, Pending> {
+    pub(crate) fn pending(&self) -> &BTreeMap<u64, Counted<Pending>> {
         &self.pending
     }
 
     /// Returns the oldest incomplete delivery to a receiver, with its number.
     pub(crate) fn next_to(&self, receiver: &EntityId) -> Option<(u64, &Pending)> {
-        let (to, number) = self.by_receiver.range((receiver.clone(), 0)..).next()?;
-        self.pending.get(number).filter(|_| to == receiver).map(|pending| (*number, pending))
+        let number = self.by_receiver.get(receiver)?.first()?;
+        Some((*number, &**self.pending.get(number)?))
+    }
+
+    /// Returns the receiver with the most pending deliveries, and their count.
+    pub(super) fn longest_queue(&self) -> Option<&(usize, EntityId)> {
+        self.by_count.last()
     }
 
     /// Returns the total number of abandoned deliveries.
@@ -108,8 +124,18 @@ impl Outbox {
 
     pub(super) fn add(&mut self, number: u64, pending: Pending) {
         self.last = self.last.max(number);
-        self.by_receiver.insert((pending.to.clone(), number));
-        self.pending.insert(number, pending);
+        self.change_queue(&pending.to, |numbers| numbers.insert(number));
+        self.pending.insert(number, Counted(pending));
+    }
+
+    fn change_queue(&mut self, to: &EntityId, change: impl FnOnce(&mut BTreeSet<u64>) -> bool) {
+        let mut numbers = self.by_receiver.remove(to).unwrap_or_default();
+        self.by_count.remove(&(numbers.len(), to.clone()));
+        change(&mut numbers);
+        if !numbers.is_empty() {
+            self.by_count.insert((numbers.len(), to.clone()));
+            self.by_receiver.insert(to.clone(), numbers);
+        }
     }
 
     /// Makes the pending deliveries complete without returning their outcomes to the entity.
@@ -118,26 +144,27 @@ impl Outbox {
     }
 
     pub(super) fn remove(&mut self, number: u64) -> Option<Pending> {
-        let pending = self.pending.remove(&number)?;
-        self.by_receiver.remove(&(pending.to.clone(), number));
+        let Counted(pending) = self.pending.remove(&number)?;
+        self.change_queue(&pending.to, |numbers| numbers.remove(&number));
         Some(pending)
     }
 
     pub(super) fn dead_letter(&mut self, number: u64, reason: String) {
         let Some(pending) = self.remove(number) else { return };
         self.dead += 1;
-        self.letters.push_back(DeadLetter { number, pending, reason });
-        let size = |letter: &DeadLetter| letter.pending.call.payload.len() + letter.reason.len();
-        let mut bytes: usize = self.letters.iter().map(size).sum();
+        let letter = DeadLetter { number, pending, reason };
+        self.letter_bytes += letter.bytes();
+        self.letters.push_back(letter);
         while self.letters.len() > MAX_DEAD_LETTERS
-            || (self.letters.len() > MIN_DEAD_LETTERS && bytes > MAX_DEAD_LETTER_BYTES)
+            || (self.letters.len() > MIN_DEAD_LETTERS && self.letter_bytes > MAX_DEAD_LETTER_BYTES)
         {
-            bytes -= self.letters.pop_front().as_ref().map_or(0, size);
+            self.letter_bytes -= self.letters.pop_front().as_ref().map_or(0, DeadLetter::bytes);
         }
     }
 
     /// Removes the dead letters whose numbers match.
     pub(super) fn discard_letters(&mut self, matches: impl Fn(u64) -> bool) {
         self.letters.retain(|letter| !matches(letter.number));
+        self.letter_bytes = self.letters.iter().map(DeadLetter::bytes).sum();
     }
 }

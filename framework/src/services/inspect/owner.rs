@@ -201,7 +201,8 @@ fn calls(shared: &NodeContext, entity: EntityId) -> Visit<'_, CallInfo> {
             let (from, activity) = (entity.clone(), input.command);
             (number, CallInfo { from, number, activity, since, failures, last_error, due })
         };
-        Ok(stored::system_state(shared, &entity).await?.calls().iter().map(info).collect())
+        let state = stored::system_state(shared, &entity).await?;
+        Ok(state.calls().iter().map(|(number, call)| (number, &**call)).map(info).collect())
     })
 }
 
