@@ -16,6 +16,7 @@ pub(crate) mod erased;
 pub(crate) mod erased_effect;
 pub(crate) mod error;
 pub(crate) mod event_sourced;
+pub(crate) mod full_outbox;
 pub(crate) mod golden;
 pub(crate) mod metadata;
 pub(crate) mod multi_site;

@@ -8,9 +8,18 @@ use duractor_journal::Timestamp;
 
 use super::{Halt, Rules, StateMachine, window::DedupWindow};
 use crate::{
-    entity::{backlog::BacklogGuard, error::AskError, system_state::Reserved},
+    entity::{
+        backlog::BacklogGuard,
+        erased_effect::{PostCommit, SideEffect},
+        error::AskError,
+        full_outbox::outbox_id,
+        system_state::Reserved,
+    },
     support::throttle::Throttle,
 };
+
+/// The limit of an entity's running side effects, as a multiple of its `mailbox` setting.
+const SIDE_EFFECTS_PER_COMMAND: usize = 4;
 
 /// The rate limits of a kind's warnings about capacity.
 #[derive(Default)]
@@ -18,6 +27,7 @@ pub(super) struct Warnings {
     outbox: Throttle,
     senders: Throttle,
     request_ids: Throttle,
+    side_effects: Throttle,
 }
 
 /// An entity's part in [backlogs](crate::entity::backlog).
@@ -40,6 +50,28 @@ impl StateMachine {
             return Err(self.limit("stashed commands", limit));
         }
         Ok(())
+    }
+
+    /// Sets the number of the entity's running side effects and snapshot saves. Must be called
+    /// before each command.
+    pub(crate) fn set_tasks(&mut self, tasks: u32) {
+        self.side_effects = tasks.saturating_sub(self.saving.into());
+    }
+
+    /// Rejects a caller's command that would start a side effect while too many are running.
+    pub(super) fn check_side_effects(&self, rules: &Rules, after: &PostCommit) -> Result<(), Halt> {
+        let waiting = self.side_effects as usize;
+        if waiting / SIDE_EFFECTS_PER_COMMAND < rules.settings.mailbox
+            || !after.side_effects.iter().any(|(_, it)| matches!(it, SideEffect::Task(_)))
+        {
+            return Ok(());
+        }
+        let entity = self.context.entity.clone();
+        if rules.warnings.side_effects.allows(self.context.now) {
+            tracing::warn!(%entity, running = waiting, "the entity runs too many side effects and \
+                rejects commands that would start more; use an activity, or raise `mailbox`");
+        }
+        Err(Halt::Refuse(AskError::Busy { entity, waiting }))
     }
 
     /// Rejects a command whose request id does not fit in this window. Evicting another id early
@@ -76,7 +108,8 @@ impl StateMachine {
             if !is_accepted {
                 // The source may be of another kind or on another node, so this is an estimate.
                 let waiting = rules.settings.outbox;
-                return Err(Halt::Refuse(AskError::Busy { entity: source, waiting }));
+                let entity = outbox_id(&source, rules.backlogs.blocker(&source).as_ref());
+                return Err(Halt::Refuse(AskError::Busy { entity, waiting }));
             }
             self.backlog.added += 1;
             if self.backlog.added > rules.settings.outbox {
@@ -99,7 +132,9 @@ impl StateMachine {
         if pending <= rules.settings.outbox {
             self.backlog.overflow = None;
         } else {
-            self.backlog.overflow.get_or_insert_with(|| Box::new(rules.backlogs.overflow(entity)));
+            let record = || Box::new(rules.backlogs.overflow(entity));
+            let guard = self.backlog.overflow.get_or_insert_with(record);
+            guard.set_blocker(self.meta.blocking_receiver());
             if rules.warnings.outbox.allows(now) {
                 tracing::warn!(%entity, pending, "the entity has more pending deliveries than its \
                     `outbox` setting; commands from callers that would add to them are rejected");

@@ -8,6 +8,7 @@ use crate::{
     entity::{
         erased_effect::{BoxEnvelope, Envelope},
         error::AskError,
+        full_outbox::outbox_id,
         system_state::{DedupResult, Denied, Origin, Reserved, SystemRequest},
         txn_coordinator::COORDINATOR,
     },
@@ -17,12 +18,17 @@ use crate::{
 pub(super) type Written = (Reserved, NewEvent);
 
 impl StateMachine {
+    /// Returns whether a command from this origin is stashed.
+    pub(crate) fn is_stashed(&self, origin: &Origin) -> bool {
+        self.stash.iter().any(|stashed| stashed.options().origin.as_deref() == Some(origin))
+    }
+
     /// Replies to a delivery or reminder that was already executed or cannot be executed.
     pub(super) fn reply_if_duplicate(&self, envelope: &mut BoxEnvelope) -> Option<ReplyKind> {
         let options = envelope.options();
         let origin = options.origin.as_ref()?;
         // The sender retried while the first attempt is stashed, and that attempt suffices.
-        if self.stash.iter().any(|stashed| stashed.options().origin == options.origin) {
+        if self.is_stashed(origin) {
             let entity = self.context.entity.clone();
             let waiting = self.stash.len();
             envelope.reject(AskError::Busy { entity, waiting });
@@ -70,7 +76,8 @@ impl StateMachine {
         let limits = (!is_accepted || planted!(OutboxBlocksWork)).then_some(&rules.settings);
         let granted = self.meta.grant(requests, now, limits).map_err(|denied| match denied {
             Denied::OutboxFull(waiting) => {
-                Halt::Refuse(AskError::Busy { entity: self.context.entity.clone(), waiting })
+                let entity = outbox_id(&self.context.entity, self.meta.blocking_receiver());
+                Halt::Refuse(AskError::Busy { entity, waiting })
             }
             Denied::Limit(what, limit) => self.limit(what, limit),
             Denied::Error(error) => Halt::Refuse(error),

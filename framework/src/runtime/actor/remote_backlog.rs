@@ -11,7 +11,11 @@ use duractor_journal::EntityId;
 use tokio::time::sleep;
 
 use crate::{
-    runtime::{dispatch, node_context::NodeContext, remote_inspect::Backlog},
+    runtime::{
+        dispatch,
+        node_context::NodeContext,
+        remote_inspect::{Backlog, pending_work},
+    },
     support::task::{deadline, spawn},
 };
 
@@ -42,7 +46,10 @@ pub(super) fn delivered(shared: &Arc<NodeContext>, receiver: &EntityId) {
 /// Records the receiver's backlog, if it has one, for as long as the source confirms it.
 async fn follow(shared: &Arc<NodeContext>, receiver: &EntityId) {
     let Some(source) = query(shared, receiver).await else { return };
-    let Some(_recorded) = shared.backlogs.learn(receiver, &source) else { return };
+    let Some(recorded) = shared.backlogs.learn(receiver, &source) else { return };
+    if let Ok(work) = pending_work(shared, &source, deadline(QUERY_TIMEOUT)).await {
+        recorded.set_blocker(work.blocking_receiver());
+    }
     loop {
         sleep(POLL_INTERVAL).await;
         if query(shared, &source).await.as_ref() != Some(&source) {
