@@ -61,8 +61,8 @@ pub enum DeliveryError {
         reason: String,
     },
     /// The command was executed, but its reply is unavailable. Either the reply has a version that
-    /// this release does not know, or it was lost in transit and was too large for the receiver to
-    /// store.
+    /// this release does not know, or it was lost in transit and the receiver cannot repeat it. The
+    /// receiver stores replies of up to 1 MiB. After a day, it must find them among its events.
     #[error("the command was executed, but its reply cannot be read: {0}")]
     Unreadable(CodecError),
 }

@@ -27,7 +27,8 @@ pub trait Handle<C: Command>: EventSourced {
     /// If they fail to commit, this command's effect is discarded too.
     ///
     /// If this method panics, the caller receives [`AskError::Crashed`](crate::AskError::Crashed)
-    /// and the entity restarts from its stored events.
+    /// and the entity reloads its state from its stored events, unless it has done so in the last
+    /// second. Its stash, timers and other work are unaffected.
     fn handle(&self, state: &Self::State, command: C, context: &Context) -> Effect<Self, C::Reply>;
 }
 

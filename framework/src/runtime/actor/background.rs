@@ -24,13 +24,17 @@ use tokio::sync::oneshot;
 use super::{
     Halt, Incarnation,
     realign::realign,
-    work::{CallWork, DeliveryLimits, RunCall, deliver, remind, work_key},
+    work::{CallWork, DeliveryLimits, RunCall, deliver, remind},
 };
 use crate::{
     entity::{
+        erased_effect::BoxEnvelope,
         error::AskError,
         state_machine::PendingBatch,
-        system_state::{AssignedNumbers, Origin, WorkItem},
+        system_state::{
+            AssignedNumbers, Origin, WorkItem,
+            timetable::{Cursor, Slot},
+        },
     },
     runtime::mailbox::{Mailbox, Notice, WorkOutcome},
     sharding::ownership::ShardOwnership,
@@ -67,15 +71,26 @@ struct Inner {
     seen: u64,
     /// The receivers whose delivery has ended, so that their next one can start.
     freed: Vec<EntityId>,
+    /// For each receiver, the number up to which deliveries have waited behind an abandoned one.
+    delayed: BTreeMap<EntityId, u64>,
+    reminder_cursor: Cursor,
+    /// The reminders that are due and have not been started, in the order in which they fire.
+    overdue: BTreeSet<Slot>,
+    /// The reminder that was started last. The next waits until it is handled, stashed or failing.
+    awaited: Option<u64>,
+    call_cursor: Cursor,
+    /// The calls that may have to start although the cursor has passed them.
+    unchecked_calls: BTreeSet<u64>,
     running: BTreeMap<WorkItem, AbortOnDrop>,
     /// The work that only another release can handle, and the calls that wait for a wakeup.
     left: BTreeSet<WorkItem>,
     turns: Arc<DeliveryLimits>,
-    /// See [`CallWork::has_begun`], for each call that is running.
-    begun: BTreeMap<u64, Arc<AtomicBool>>,
-    /// The calls that were already running at the last wakeup. If one of them reports that it is
-    /// parked, that wakeup may have been its last, so it is started again.
-    woken: BTreeSet<u64>,
+    /// For each call that is running, its [`CallWork::has_begun`] and the value of `wakeups` at its
+    /// start.
+    begun: BTreeMap<u64, (Arc<AtomicBool>, u64)>,
+    /// The number of wakeups. If a call that was running at one reports that it is parked, that
+    /// wakeup may have been its last, so it is started again.
+    wakeups: u64,
     /// Whether a call was started since the last wakeup that found no work. The entity then stays in
     /// the wakeup index until the next one, because leaving and entering again costs two writes.
     has_called: bool,
@@ -97,6 +112,14 @@ impl BackgroundWork {
     pub(super) fn is_busy(&self) -> bool {
         let busy = |inner: &Inner| !inner.running.is_empty() || !inner.held.is_empty();
         self.inner.as_deref().is_some_and(busy)
+    }
+
+    /// Returns the id of the reminder that the later ones wait for, if this is its command.
+    pub(super) fn awaited_reminder(&self, envelope: &BoxEnvelope) -> Option<u64> {
+        let Origin::Reminder { id, .. } = envelope.options().origin.as_deref()? else {
+            return None;
+        };
+        self.inner.as_ref()?.awaited.filter(|awaited| awaited == id)
     }
 
     pub(super) fn clear(&mut self) {
@@ -283,8 +306,12 @@ impl Incarnation {
         self.plan(now);
     }
 
-    /// Starts background work after recovery, when all of the state is committed.
+    /// Starts background work after recovery or a rollback, when all of the state is committed.
     pub(super) fn resume_background_work(&mut self) {
+        if let Some(inner) = &mut self.background_work.inner {
+            // The state that was rolled back may have lacked some of the work.
+            (inner.seen, inner.reminder_cursor, inner.call_cursor) = Default::default();
+        }
         let (Some(core), kind) = (&mut self.core, &self.mailbox.kind) else { return };
         core.note_overflow(&kind.rules, kind.shared.env.clock.now());
         let given = core.meta().assigned_numbers();
@@ -307,26 +334,52 @@ impl Incarnation {
             return;
         }
         if let Some(inner) = &mut self.background_work.inner {
-            inner.left.retain(|work_item| !matches!(work_item, WorkItem::Call(_)));
-            inner.woken = inner.begun.keys().copied().collect();
+            while let Some(&WorkItem::Call(number)) = inner.left.last() {
+                inner.left.pop_last();
+                inner.unchecked_calls.insert(number);
+            }
+            inner.wakeups += 1;
         }
         self.start_due_work(AssignedNumbers::default());
     }
 
-    /// Handles the end of a work item.
+    /// Handles the outcome of a work item.
     pub(super) fn work_item_done(&mut self, work_item: WorkItem, done: WorkOutcome) {
         if let Some(inner) = &mut self.background_work.inner {
-            inner.running.remove(&work_item);
             let mut is_left = done == WorkOutcome::Left;
-            if let WorkItem::Call(number) = &work_item {
-                inner.begun.remove(number);
-                is_left &= !inner.woken.remove(number);
+            match &work_item {
+                WorkItem::To(receiver) => {
+                    inner.freed.push(receiver.clone());
+                    if done == WorkOutcome::Abandoned {
+                        inner.delayed.insert(receiver.clone(), inner.committed.delivery);
+                    }
+                }
+                WorkItem::Reminder(id) => inner.awaited = inner.awaited.filter(|it| it != id),
+                // The reminder may have moved to before the cursor.
+                WorkItem::Realign => inner.reminder_cursor = Cursor::default(),
+                WorkItem::Call(number) => {
+                    let begun = inner.begun.remove(number);
+                    is_left &= begun.is_none_or(|(_, wakeups)| wakeups == inner.wakeups);
+                    inner.unchecked_calls.insert(*number);
+                }
+            }
+            if done != WorkOutcome::Failing {
+                inner.running.remove(&work_item);
             }
             if is_left {
                 inner.left.insert(work_item);
-            } else if let WorkItem::To(receiver) = work_item {
-                inner.freed.push(receiver);
             }
+        }
+        self.start_due_work(AssignedNumbers::default());
+    }
+
+    /// Starts the next reminder if the awaited one has been executed or stashed, without waiting
+    /// for the commit.
+    pub(super) fn reminder_handled(&mut self, id: u64) {
+        if let (Some(core), Some(inner)) = (&self.core, &mut self.background_work.inner)
+            && core.is_stashed(&Origin::Reminder { id, given_up: None })
+        {
+            inner.awaited = None;
         }
         self.start_due_work(AssignedNumbers::default());
     }
@@ -344,6 +397,11 @@ impl Incarnation {
         let added = outbox.pending().range(unseen).map(|(_, pending)| pending.to.clone());
         for receiver in mem::take(&mut inner.freed).into_iter().chain(added) {
             let next = outbox.next_to(&receiver).filter(|(number, _)| *number <= committed);
+            let delayed_to = inner.delayed.get(&receiver);
+            let is_delayed = next.zip(delayed_to).is_some_and(|((number, _), to)| number <= *to);
+            if !is_delayed {
+                inner.delayed.remove(&receiver);
+            }
             let Some((number, pending)) = next else { continue };
             let work_item = WorkItem::To(receiver);
             if inner.left.contains(&work_item) {
@@ -352,35 +410,45 @@ impl Incarnation {
             if let Entry::Vacant(free) = inner.running.entry(work_item.clone()) {
                 let (mailbox, turns) = (self.mailbox.clone(), inner.turns.clone());
                 let metadata = core.meta().delivery_metadata(number);
-                let work = deliver(mailbox, turns, number, pending.clone(), metadata);
+                let work = deliver(mailbox, turns, (number, pending.clone()), metadata, is_delayed);
                 free.insert(begin(&self.mailbox, self.generation, work_item, work));
             }
         }
     }
 
+    /// Starts the reminders one after another, in the order in which they were due.
     fn begin_reminders(&mut self, now: Timestamp) {
         let (Some(core), Some(inner)) = (&self.core, &mut self.background_work.inner) else {
             return;
         };
         let Some(reminders) = core.meta().reminders() else { return };
-        if reminders.is_ahead(now)
+        if reminders.ahead(now).is_some()
             && let Entry::Vacant(free) = inner.running.entry(WorkItem::Realign)
         {
             let work = realign(self.mailbox.clone());
             free.insert(begin(&self.mailbox, self.generation, WorkItem::Realign, work));
         }
-        let committed = inner.committed.reminder;
-        for (name, reminder) in reminders.by_name().iter().filter(|(_, it)| it.id <= committed) {
-            let work_item = WorkItem::Reminder(reminder.id);
+        let (cursor, committed) = (&mut inner.reminder_cursor, inner.committed.reminder);
+        inner.overdue.extend(reminders.timetable().newly_due(cursor, committed, now));
+        inner.awaited = inner.awaited.filter(|id| reminders.get(*id).is_some());
+        while inner.awaited.is_none()
+            && let Some((_, id)) = inner.overdue.pop_first()
+        {
+            let work_item = WorkItem::Reminder(id);
             let is_started =
                 inner.running.contains_key(&work_item) || inner.left.contains(&work_item);
-            let is_due = reminder.due <= now && !is_started;
-            if is_due {
-                let (mailbox, call) = (self.mailbox.clone(), reminder.call.clone());
-                let work = remind(mailbox, reminder.id, name.clone(), call);
-                let task = begin(&self.mailbox, self.generation, work_item.clone(), work);
-                inner.running.insert(work_item, task);
-            }
+            let due = reminders.get(id).filter(|(_, it)| it.due <= now && !is_started);
+            let Some((name, reminder)) = due else { continue };
+            let (mailbox, generation) = (self.mailbox.clone(), self.generation);
+            let failing = move || {
+                let notice = Notice::WorkItem(WorkItem::Reminder(id), WorkOutcome::Failing);
+                mailbox.notice(generation, notice);
+            };
+            let work =
+                remind(self.mailbox.clone(), id, name.clone(), reminder.call.clone(), failing);
+            let task = begin(&self.mailbox, generation, work_item.clone(), work);
+            inner.running.insert(work_item, task);
+            inner.awaited = Some(id);
         }
     }
 
@@ -389,20 +457,24 @@ impl Incarnation {
             return;
         };
         let committed = inner.committed.call;
-        for (&number, call) in core.meta().calls() {
+        let Some(timetable) = core.meta().call_timetable() else { return };
+        let newly_due = timetable.newly_due(&mut inner.call_cursor, committed, now);
+        inner.unchecked_calls.extend(newly_due.into_iter().map(|(_, number)| number));
+        for number in mem::take(&mut inner.unchecked_calls) {
+            let Some(call) = core.meta().calls().get(&number).map(|it| &**it) else { continue };
             let (work_item, is_stopped) = (WorkItem::Call(number), call.stop.is_some());
             if call.revision > committed || call.due > now {
                 continue;
             }
             let may_begin = match inner.begun.get(&number) {
                 // Replace a task that still waits for its turn.
-                Some(has_begun) => is_stopped && !has_begun.swap(true, SeqCst),
+                Some((has_begun, _)) => is_stopped && !has_begun.swap(true, SeqCst),
                 None => is_stopped || !inner.left.contains(&work_item),
             };
             if may_begin {
                 let (mailbox, has_begun) = (self.mailbox.clone(), Arc::new(is_stopped.into()));
                 inner.left.remove(&work_item);
-                inner.begun.insert(number, Arc::clone(&has_begun));
+                inner.begun.insert(number, (Arc::clone(&has_begun), inner.wakeups));
                 inner.has_called = true;
                 let RunCall(run) = mailbox.kind.shared.state();
                 let work = (*run)(CallWork {
@@ -419,23 +491,12 @@ impl Incarnation {
 
     /// Schedules a wakeup for the next reminder or attempt of a call.
     fn plan(&self, now: Timestamp) {
-        let reminders = self.core.as_ref().and_then(|core| core.meta().reminders());
-        let due = reminders.into_iter().flat_map(|it| it.by_name().values()).map(|it| it.due);
-        let due =
-            due.chain(self.core.iter().flat_map(|it| it.meta().calls().values()).map(|it| it.due));
-        if let Some(next) = due.filter(|due| *due > now).min()
+        let Some(meta) = self.core.as_ref().map(|core| core.meta()) else { return };
+        let timetables = [meta.reminders().map(|it| it.timetable()), meta.call_timetable()];
+        if let Some(next) = timetables.into_iter().filter_map(|it| it?.next_after(now)).min()
             && let Some(scheduler) = self.mailbox.kind.shared.wakeups.get()
         {
             scheduler.plan(&self.mailbox.id, self.mailbox.shard(), next);
-        }
-    }
-
-    /// Counts a crash on a work item, so that it is not retried forever.
-    pub(super) fn crashed_on(&self, origin: Option<&Origin>) {
-        if let (Some(work), Some(scheduler)) =
-            (origin.and_then(work_key), self.mailbox.kind.shared.wakeups.get())
-        {
-            scheduler.crashed(&self.mailbox.id, self.mailbox.shard(), work);
         }
     }
 }

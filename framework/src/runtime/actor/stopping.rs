@@ -16,7 +16,10 @@ use tokio::time::{Instant, timeout};
 
 use super::{End, Incarnation};
 use crate::{
-    entity::{error::AskError, settings::EntitySettings},
+    entity::{
+        error::{AskError, is_batch_rejected},
+        settings::EntitySettings,
+    },
     runtime::mailbox::Mailbox,
     support::task::spawn,
 };
@@ -40,17 +43,21 @@ impl Incarnation {
                 // The entity is not at fault, so its restart backoff does not grow.
                 self.mailbox.failures.store(0, Relaxed);
             }
+            let may_continue = matches!(self.end, End::No | End::Rollback(_));
             self.end = match error {
                 // The node is about to learn of the change. Until then, the next incarnation would
                 // get the same error.
                 JournalError::NotLeader { .. } | JournalError::StaleEpoch { .. } => End::Deposed,
+                error if may_continue && is_batch_rejected(error) => {
+                    End::Rollback(error.to_string())
+                }
                 error => End::Crash(error.to_string()),
             };
         }
         let end = mem::replace(&mut self.end, End::No);
         let is_ending =
             !matches!(end, End::No) || (self.mailbox.is_suspending() && !core.is_held());
-        if is_ending {
+        if is_ending && !matches!(end, End::Rollback(_)) {
             self.mailbox.put_back(core.take_stash().into_iter());
         }
         match end {
@@ -68,6 +75,7 @@ impl Incarnation {
                     self.leave_shard();
                 }
             }
+            End::Rollback(_) => self.end = end,
             End::Passivate => {
                 self.refresh_snapshot();
                 self.save_deferred_snapshot();

@@ -4,6 +4,7 @@
 //! dropped with its incarnation.
 
 use std::{
+    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
@@ -12,14 +13,15 @@ use std::{
 };
 
 use bytes::Bytes;
-use duractor_journal::JournalError;
+use duractor_journal::{JournalError, Timestamp};
 use futures_util::future::BoxFuture;
 use tokio::{
     sync::{Semaphore, oneshot},
-    time::sleep,
+    time::{sleep, timeout},
 };
 
-use super::remote_backlog;
+pub(crate) use super::attempts::BACKOFF;
+use super::{attempts::Attempts, remote_backlog};
 use crate::{
     entity::{
         command_set::RawCommand,
@@ -36,27 +38,11 @@ use crate::{
         mailbox::{Mailbox, WorkOutcome},
         system_commands::note,
     },
-    support::task::{Backoff, deadline},
+    support::task::deadline,
 };
 
-/// The delays between attempts.
-pub(crate) const BACKOFF: Backoff = Backoff::from_millis(50, 10_000);
-/// The time limit for one delivery attempt, even if the ask timeout is longer, because the attempt
-/// holds a concurrency permit.
+/// The time limit for one delivery attempt, even if the ask timeout is longer.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Returns the key that identifies a work item within its entity.
-pub(crate) fn work_key(origin: &Origin) -> Option<(u8, u64)> {
-    match origin {
-        Origin::Delivery { .. } => None,
-        Origin::Outcome { number, .. } => Some((0, *number)),
-        Origin::Reminder { id, .. } => Some((1, *id)),
-        // Each attempt has its own key, because a call is never abandoned.
-        Origin::Activity { number, failures, .. } => {
-            Some((2, number ^ (u64::from(*failures) << 50)))
-        }
-    }
-}
 
 /// The function that returns the task for a call. A service declares it as its state.
 pub(crate) struct RunCall(pub(crate) fn(CallWork) -> BoxFuture<'static, WorkOutcome>);
@@ -95,10 +81,12 @@ impl Drop for BackoffGuard<'_> {
     }
 }
 
-/// The maximum number of concurrent delivery attempts per entity, applied separately to first
-/// attempts and retries. An unreachable receiver therefore delays other deliveries only with its
-/// first attempt.
+/// The number of permits for an entity's delivery attempts, separately for first attempts and
+/// retries. They spread out a large burst.
 const MAX_CONCURRENT_DELIVERIES: usize = 16;
+/// How long an attempt holds its permit at most. Its receiver may be slow or unreachable, or stash
+/// the command, and must not delay the other receivers.
+const PERMIT_TIME: Duration = Duration::from_millis(2);
 
 /// Concurrency limits for delivery attempts.
 pub(super) struct DeliveryLimits {
@@ -131,36 +119,43 @@ pub(crate) async fn may_begin(mailbox: &Mailbox) -> bool {
     }
 }
 
-/// Sends a delivery to its receiver, and records its completion or outcome.
+/// Sends a delivery to its receiver, and records its completion or outcome. `is_delayed` means that
+/// it has waited behind a delivery that was abandoned.
 pub(super) async fn deliver(
     mailbox: Arc<Mailbox>,
     turns: Arc<DeliveryLimits>,
-    number: u64,
-    pending: Pending,
+    (number, pending): (u64, Pending),
     metadata: Metadata,
+    is_delayed: bool,
 ) -> WorkOutcome {
     if !may_begin(&mailbox).await {
         return WorkOutcome::Ended;
     }
     let settings = mailbox.kind.settings();
-    let mut rejected = 0;
+    let delayed_since = is_delayed.then_some(pending.since);
+    let mut attempts = Attempts::new(delayed_since);
     let mut backoff = BACKOFF;
     let mut is_first = true;
+    let origin = Origin::Delivery {
+        from: mailbox.id.clone(),
+        number,
+        since: pending.since,
+        wants_reply: pending.then.is_some(),
+    };
     let outcome = loop {
-        let origin = Origin::Delivery {
-            from: mailbox.id.clone(),
-            number,
-            since: pending.since,
-            wants_reply: pending.then.is_some(),
-        };
-        // The semaphore is never closed. The permit is released before the backoff.
+        // The semaphore is never closed.
         let permit = if is_first { &turns.first } else { &turns.again }.acquire().await;
         let shared = &mailbox.kind.shared;
         let within = (true, deadline(settings.ask_timeout.min(ATTEMPT_TIMEOUT)));
-        let origin = Some(Box::new(origin));
-        let options = Options { origin, metadata: metadata.clone(), ..Options::default() };
-        let result = dispatch(shared, &pending.to, &pending.call, options, within).await;
+        let (metadata, boxed) = (metadata.clone(), Some(Box::new(origin.clone())));
+        let options = Options { origin: boxed, metadata, ..Options::default() };
+        let mut attempt = pin!(dispatch(shared, &pending.to, &pending.call, options, within));
+        let early = timeout(PERMIT_TIME, &mut attempt).await;
         drop(permit);
+        let result = match early {
+            Ok(result) => result,
+            Err(_) => attempt.await,
+        };
         is_first = false;
         let error = match result {
             Ok(reply) => {
@@ -179,21 +174,23 @@ pub(super) async fn deliver(
         // During an upgrade, another node's release may know the command, or the receiver's soon
         // will.
         let waits = is_unreadable(&error) && mailbox.kind.shared.mixed_versions.load(Relaxed);
-        rejected += u32::from(is_rejection(&error) && !waits);
         let entity = &mailbox.id;
         let to = &pending.to;
         let command = &pending.call.command;
-        if is_final || rejected >= settings.delivery_attempts {
+        if is_final || (is_rejection(&error) && !waits && attempts.reject(&mailbox, &origin)) {
             tracing::error!(%entity, %to, command, number, %error, "delivery abandoned; it will not be retried");
             shared.observed.abandoned.fetch_add(1, Relaxed);
             break Err(short(&error));
         }
         tracing::warn!(%entity, %to, command, number, %error, "delivery failed; retrying");
-        // The rejection count exists only in memory, so the entity must not be passivated once it
-        // is nonzero.
-        back_off(backoff.advance(), (rejected == 0).then_some(&mailbox.backing_off)).await;
+        // Passivation would lose the count of rejections.
+        back_off(backoff.advance(), (attempts.rejected == 0).then_some(&mailbox.backing_off)).await;
     };
-    record(&mailbox, number, &pending, outcome, metadata).await
+    let is_abandoned = outcome.is_err();
+    match record(&mailbox, (number, &pending), outcome, metadata, delayed_since).await {
+        WorkOutcome::Ended if is_abandoned => WorkOutcome::Abandoned,
+        done => done,
+    }
 }
 
 /// Returns whether the receiver was reached and rejected the command, so that retrying is unlikely
@@ -206,10 +203,10 @@ pub(crate) fn is_rejection(error: &AskError) -> bool {
 
 async fn record(
     mailbox: &Arc<Mailbox>,
-    number: u64,
-    pending: &Pending,
+    (number, pending): (u64, &Pending),
     outcome: Result<Bytes, String>,
     metadata: Metadata,
+    delayed_since: Option<Timestamp>,
 ) -> WorkOutcome {
     let given_up = outcome.as_ref().err().cloned();
     let origin = Origin::Outcome { number, given_up };
@@ -219,38 +216,33 @@ async fn record(
         Err(error) => return abandon(mailbox, origin, &error.to_string()).await,
     };
     let call = Call { command: then.command.clone(), version: then.version, payload };
-    handle(mailbox, origin, call, metadata).await
+    handle(mailbox, origin, (call, metadata), Attempts::new(delayed_since), &|| ()).await
 }
 
+/// Fires a reminder. Calls `on_failure` if the later reminders should no longer wait for it.
 pub(super) async fn remind(
     mailbox: Arc<Mailbox>,
     id: u64,
     name: String,
     call: Call,
+    on_failure: impl Fn() + Sync,
 ) -> WorkOutcome {
     if !may_begin(&mailbox).await {
         return WorkOutcome::Ended;
     }
     tracing::debug!(entity = %mailbox.id, name, "a reminder is due");
-    handle(&mailbox, Origin::Reminder { id, given_up: None }, call, Metadata::new()).await
+    let origin = Origin::Reminder { id, given_up: None };
+    handle(&mailbox, origin, (call, Metadata::new()), Attempts::new(None), &on_failure).await
 }
 
 /// Has the entity handle one of its own commands, retrying until it succeeds or clearly cannot.
 async fn handle(
     mailbox: &Arc<Mailbox>,
     origin: Origin,
-    call: Call,
-    metadata: Metadata,
+    (call, metadata): (Call, Metadata),
+    mut attempts: Attempts,
+    on_failure: &(dyn Fn() + Sync),
 ) -> WorkOutcome {
-    let limit = mailbox.kind.settings().delivery_attempts;
-    let scheduler = mailbox.kind.shared.wakeups.get();
-    let crashes = work_key(&origin)
-        .zip(scheduler)
-        .map_or(0, |(work, scheduler)| scheduler.crashes(&mailbox.id, mailbox.shard(), work));
-    if crashes >= limit {
-        return abandon(mailbox, origin, "the handler fails on every attempt").await;
-    }
-    let mut rejected = 0;
     let mut backoff = BACKOFF;
     while let Err(error) = offer(mailbox, &origin, &call, &metadata).await {
         if mailbox.kind.shared.closed_error().is_some() {
@@ -264,14 +256,19 @@ async fn handle(
                                                        release");
             return WorkOutcome::Left;
         }
-        rejected += u32::from(is_rejection(&error));
-        if rejected >= limit {
+        if is_rejection(&error) && attempts.reject(mailbox, &origin) {
             return abandon(mailbox, origin, &short(&error)).await;
+        }
+        // An effect may be unavailable until the cluster is upgraded. Other transient errors, such
+        // as a full disk, affect the later reminders too.
+        let is_unavailable = matches!(error, AskError::Unavailable { .. });
+        if attempts.rejected > 0 || (is_unavailable && backoff.delay == backoff.max) {
+            on_failure();
         }
         tracing::warn!(%entity, command, %error, "handling a reminder or delivery outcome \
                                                   failed; retrying");
         // The reply in a delivery outcome may exist only in memory.
-        let may_passivate = rejected == 0 && matches!(origin, Origin::Reminder { .. });
+        let may_passivate = attempts.rejected == 0 && matches!(origin, Origin::Reminder { .. });
         back_off(backoff.advance(), may_passivate.then_some(&mailbox.backing_off)).await;
     }
     WorkOutcome::Ended
@@ -309,7 +306,8 @@ async fn abandon(mailbox: &Arc<Mailbox>, origin: Origin, reason: &str) -> WorkOu
         Origin::Reminder { id, .. } => Origin::Reminder { id, given_up },
         other @ (Origin::Delivery { .. } | Origin::Activity { .. }) => other,
     };
-    record_completion(mailbox, origin).await
+    record_completion(mailbox, origin).await;
+    WorkOutcome::Abandoned
 }
 
 /// Records that a work item is complete.

@@ -18,7 +18,7 @@ use crate::entity::{erased_effect::BoxEnvelope, error::AskError};
 impl Mailbox {
     /// Returns whether a command or other work is in progress.
     pub(crate) fn is_busy(&self) -> bool {
-        self.load.load(Relaxed) > 0
+        self.load.load(Relaxed) > 0 || self.tasks() > 0
     }
 
     /// Removes the mailbox if there is no work at all. Called by the actor, which stops if this
@@ -124,7 +124,7 @@ impl Mailbox {
         self.reject_all(rejected, error);
     }
 
-    fn reject_all(&self, envelopes: VecDeque<BoxEnvelope>, error: &AskError) {
+    pub(super) fn reject_all(&self, envelopes: VecDeque<BoxEnvelope>, error: &AskError) {
         for envelope in envelopes {
             self.reject(envelope, error.clone());
         }

@@ -9,6 +9,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
+use futures_util::future::BoxFuture;
 use ractor::{ActorProcessingErr, ActorRef};
 
 use super::{Inner, Mailbox, Phase, Wake};
@@ -21,6 +22,9 @@ const KEPT_SPARES: usize = 16;
 pub(crate) trait Resident: Send {
     /// Processes the mailbox for a limited time.
     fn run(&mut self) -> Result<Turn, ActorProcessingErr>;
+
+    /// Recovers the state again, after [`Turn::Failed`].
+    fn roll_back(&mut self) -> BoxFuture<'_, ()>;
 
     /// Returns whether the incarnation can end without an actor.
     fn can_end_without_actor(&self) -> bool;
@@ -38,6 +42,8 @@ pub(crate) enum Turn {
     Waiting,
     /// Nothing is in flight, so it can hibernate.
     Idle,
+    /// A command has failed, and nothing is in flight, so it can be rolled back.
+    Failed,
     Ended,
 }
 

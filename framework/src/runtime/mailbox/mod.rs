@@ -14,13 +14,14 @@
 //! in flight. An active entity may also be [hibernated](hibernation).
 
 mod ending;
+mod failures;
 mod hibernation;
 mod suspension;
 #[cfg(test)]
 mod tests;
 
 use std::{
-    collections::{BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     mem,
     sync::{
         Arc, Mutex, MutexGuard, Weak,
@@ -37,7 +38,7 @@ use duractor_journal::{EntityId, JournalError, Seq, ShardId};
 use ractor::ActorRef;
 use tokio::{sync::Notify, time::Instant};
 
-use self::hibernation::SpareActors;
+use self::{failures::FailedDelivery, hibernation::SpareActors};
 pub(crate) use self::{
     hibernation::{Resident, Seat, Turn},
     suspension::Suspension,
@@ -81,6 +82,10 @@ impl ractor::Message for Wake {}
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WorkOutcome {
     Ended,
+    /// The item has ended because it kept failing.
+    Abandoned,
+    /// The item is a reminder that has failed. It is retried, but the later ones need not wait.
+    Failing,
     /// This release cannot handle the item, or it is a call that waits for a wakeup.
     Left,
 }
@@ -165,9 +170,10 @@ pub(crate) struct Mailbox {
     shard: AtomicU16,
     pub(crate) kind: Arc<EntityRegistry>,
     inner: Mutex<Inner>,
-    /// The number of queued and in-flight commands, plus the tasks working for the entity.
-    /// Incremented only under the lock.
+    /// The number of queued and in-flight commands. Incremented only under the lock.
     load: AtomicU32,
+    /// The number of running side effects and snapshot saves. Incremented only under the lock.
+    tasks: AtomicU32,
     /// The part of `load` that is accepted work, which does not count against the mailbox limit.
     accepted_work: AtomicU32,
     /// Whether the entity must stop as soon as a shard handoff begins: work is in flight or may
@@ -175,7 +181,7 @@ pub(crate) struct Mailbox {
     pub(crate) working: AtomicBool,
     /// When commands were last handled, by [`NodeContext::millis`].
     pub(crate) usage: Usage,
-    /// The number of consecutive failures.
+    /// The number of consecutive incarnations that have failed.
     pub(crate) failures: AtomicU32,
     /// The number of background work items that are in a long backoff. They do not keep the entity
     /// in memory.
@@ -192,9 +198,13 @@ struct Inner {
     /// Whether a [`Wake`] is in flight or the actor is processing the mailbox.
     awake: bool,
     queue: VecDeque<BoxEnvelope>,
+    /// The number of commands at the head of the queue, after the steps, that were put back.
+    unstashed: usize,
     notices: Vec<Notice>,
     /// The senders and numbers of the deliveries that arrived while the mailbox was crowded.
     crowding: BTreeSet<(EntityId, u64)>,
+    /// The failed deliveries, by sender.
+    failed: BTreeMap<EntityId, FailedDelivery>,
     /// Set while a [`Suspension`] exists, and notified once it is in effect.
     suspension: Option<Arc<Notify>>,
     /// A hibernated incarnation, until an actor takes it.
@@ -268,6 +278,7 @@ impl Mailbox {
             kind: kind.clone(),
             inner: Mutex::default(),
             load: AtomicU32::new(0),
+            tasks: AtomicU32::new(0),
             accepted_work: AtomicU32::new(0),
             working: AtomicBool::new(false),
             usage: Usage::default(),
@@ -424,6 +435,7 @@ impl Mailbox {
         inner.generation += 1;
         inner.awake = false;
         inner.notices.clear();
+        inner.failed.clear();
         self.clone().assign_actor(inner.generation);
     }
 }
@@ -432,6 +444,7 @@ impl Mailbox {
 impl Mailbox {
     /// Marks recovery as complete. The actor must process the mailbox next.
     pub(crate) fn open(&self, actor: &ActorRef<Wake>) {
+        self.reject_abandonments();
         self.lock().activate(actor);
     }
 
@@ -448,6 +461,9 @@ impl Mailbox {
             Admission::All => !self.is_suspending() || next.is_decision(),
         };
         if let Some(envelope) = inner.queue.pop_front_if(fits) {
+            if inner.unstashed > 0 && !envelope.is_step() {
+                inner.unstashed -= 1;
+            }
             return Work::Command(envelope);
         }
         inner.awake = false;
@@ -472,6 +488,7 @@ impl Mailbox {
         let at = inner.steps();
         for envelope in envelopes.rev() {
             inner.queue.insert(at, envelope);
+            inner.unstashed += 1;
         }
     }
 
@@ -513,17 +530,21 @@ impl Mailbox {
         self.finish(envelope);
     }
 
-    /// Registers a task that works for the entity. It counts as a command, so the entity is not
-    /// idle.
+    /// Returns the number of tasks that work for the entity.
+    pub(crate) fn tasks(&self) -> u32 {
+        self.tasks.load(Relaxed)
+    }
+
+    /// Registers a task that works for the entity, which is not idle meanwhile.
     pub(crate) fn begin_task(&self) {
         let _inner = self.lock();
-        self.load.fetch_add(1, Relaxed);
+        self.tasks.fetch_add(1, Relaxed);
         self.kind.shared.enter();
     }
 
     /// Deregisters a task that has ended.
     pub(crate) fn end_task(&self) {
-        self.load.fetch_sub(1, Relaxed);
+        self.tasks.fetch_sub(1, Relaxed);
         self.kind.shared.leave();
     }
 }

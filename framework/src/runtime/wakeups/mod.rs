@@ -191,13 +191,10 @@ impl WakeupScheduler for Wakeups {
         self.ask(shard, leave, Box::new(done));
     }
 
-    fn crashed(&self, entity: &EntityId, shard: ShardId, work: (u8, u64)) {
-        if let Some(of) = self.of(shard) {
-            of.book().crashed(entity, work);
-        }
-    }
-
-    fn crashes(&self, entity: &EntityId, shard: ShardId, work: (u8, u64)) -> u32 {
-        self.of(shard).map_or(0, |of| of.book().crashes(entity, work))
+    fn rejected(&self, entity: &EntityId, shard: ShardId, work: (u64, u8)) -> Duration {
+        let (Some(of), Some(shared)) = (self.of(shard), self.shared.upgrade()) else {
+            return Duration::ZERO;
+        };
+        of.book().rejected(entity, work, shared.millis(Instant::now()))
     }
 }

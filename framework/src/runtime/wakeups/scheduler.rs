@@ -15,8 +15,8 @@ const RECHECK_MS: u64 = 30_000;
 /// The base delay after a failed wakeup. It doubles with each failure, up to `RETRY_MAX`.
 const RETRY_MIN: u64 = 100;
 const RETRY_MAX: u64 = 30_000;
-/// The maximum number of work items per entity whose crashes are counted.
-const MAX_CRASHES: usize = 64;
+/// The time without a rejection after which a work item no longer counts as failing.
+const FAILING_MS: u64 = 120_000;
 /// The longest wait for a wall-clock time, because wall clocks can jump.
 const CLOCK_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -26,8 +26,8 @@ struct WakeupTimes {
     due: Option<Timestamp>,
     recheck: Option<u64>,
     failures: u32,
-    /// The number of crashes per work item.
-    crashes: BTreeMap<(u8, u64), u32>,
+    /// The times of the first and the latest rejection of each failing work item.
+    rejections: BTreeMap<(u64, u8), (u64, u64)>,
 }
 
 /// The entities to wake.
@@ -144,18 +144,16 @@ impl WakeupQueue {
         [recheck, due].into_iter().flatten().min()
     }
 
-    /// Records another crash on a work item.
-    pub(super) fn crashed(&mut self, id: &EntityId, work: (u8, u64)) {
-        let crashes = &mut self.plans.entry(id.clone()).or_default().crashes;
-        *crashes.entry(work).or_default() += 1;
-        if crashes.len() > MAX_CRASHES {
-            crashes.pop_first();
+    /// Records the rejection of a work item, and returns for how long it has been failing.
+    pub(super) fn rejected(&mut self, id: &EntityId, work: (u64, u8), now: u64) -> Duration {
+        let rejections = &mut self.plans.entry(id.clone()).or_default().rejections;
+        let is_recent = |(_, latest): &(u64, u64)| now <= latest + FAILING_MS;
+        while rejections.first_key_value().is_some_and(|(_, times)| !is_recent(times)) {
+            rejections.pop_first();
         }
-    }
-
-    pub(super) fn crashes(&self, id: &EntityId, work: (u8, u64)) -> u32 {
-        let plan = self.plans.get(id);
-        plan.and_then(|plan| plan.crashes.get(&work).copied()).unwrap_or_default()
+        let first = rejections.remove(&work).filter(is_recent).map_or(now, |(first, _)| first);
+        rejections.insert(work, (first, now));
+        Duration::from_millis(now.saturating_sub(first))
     }
 }
 

@@ -18,9 +18,7 @@ use crate::{
     },
     net::framing::short,
     runtime::{
-        actor::work::{
-            BACKOFF, CallWork, is_rejection, may_begin, offer, record_completion, work_key,
-        },
+        actor::work::{BACKOFF, CallWork, is_rejection, may_begin, offer, record_completion},
         mailbox::WorkOutcome,
     },
 };
@@ -34,7 +32,6 @@ pub(super) async fn run(work: CallWork) -> WorkOutcome {
     let activity = call.input.command.as_str();
     let runner = shared.state::<Runners>().0.get(activity);
     let result = match (&call.stop, runner) {
-        _ if has_crashed(&work) => Err("the entity crashed while it handled the result".to_owned()),
         (Some(Stop::Cancelled), _) => Ok(Err(ActivityFailure::Cancelled)),
         (Some(Stop::ByOperator(reason)), _) => Ok(Err(ActivityFailure::ByOperator(reason.clone()))),
         (None, None) => Err("the node has not registered the activity".to_owned()),
@@ -73,14 +70,6 @@ pub(super) async fn run(work: CallWork) -> WorkOutcome {
 /// Returns the origin of the command that ends the call.
 fn ending(work: &CallWork) -> Origin {
     Origin::Activity { number: work.number, failures: work.call.failures, failed: None }
-}
-
-/// Returns whether this attempt has already been made, and its result has crashed the entity. It
-/// then counts as failed, so that the next one follows a delay and operators can see why.
-fn has_crashed(work: &CallWork) -> bool {
-    let mailbox = &work.mailbox;
-    let known = work_key(&ending(work)).zip(mailbox.kind.shared.wakeups.get());
-    known.is_some_and(|(key, scheduler)| scheduler.crashes(&mailbox.id, mailbox.shard(), key) > 0)
 }
 
 /// Makes one attempt. Returns the call's result, or the error after which it must be retried.
