@@ -127,7 +127,9 @@ macro_rules! parts {
         ///
         /// The side effect runs at most once: it is not repeated after a crash, and does not run at
         /// all if the node dies first. A failure is logged. The reply does not wait for it, but the
-        /// entity stays in memory until it finishes.
+        /// entity stays in memory until it finishes. While four times as many are running as its
+        /// [`mailbox`](crate::EntitySettings::mailbox) holds, a caller's command that would start
+        /// another is rejected with [`AskError::Busy`](crate::AskError::Busy).
         ///
         /// A retry with the same [request id](crate::Ask::request_id) does not run it again. If the
         /// effect has no events, this holds only until the entity is removed from memory, for
@@ -207,7 +209,9 @@ macro_rules! parts {
         /// The reminder fires whether or not the entity is in memory, and survives restarts and
         /// moves. Its completion is written in the same batch as its handler's events, so it takes
         /// effect once. It fires as soon as possible after `at`, and never earlier, by the wall
-        /// clock of the node that runs the entity.
+        /// clock of the node that runs the entity. Reminders fire in the order of their times, and
+        /// otherwise in the order in which they were set, but do not wait for one that fails or is
+        /// stashed.
         ///
         /// If the entity would have more than [`reminders`](crate::EntitySettings::reminders), a
         /// caller's command is rejected with

@@ -7,7 +7,10 @@ use duractor_journal::{
     record::InvalidRequestId,
 };
 
-use crate::codec::{CodecError, command::Command};
+use crate::{
+    codec::{CodecError, command::Command},
+    entity::full_outbox::busy_message,
+};
 
 /// The reason why a command received no reply.
 ///
@@ -34,13 +37,15 @@ pub enum AskError {
     /// The entity accepts no more work at the moment (backpressure). Retry later.
     ///
     /// Its [`mailbox`](crate::EntitySettings::mailbox) is full, the command would add to a full
-    /// [`outbox`](crate::EntitySettings::outbox), or the entity remembers
+    /// [`outbox`](crate::EntitySettings::outbox) or to too many running
+    /// [side effects](crate::Effect::then), or the entity remembers
     /// [`dedup_max_ids`](crate::EntitySettings::dedup_max_ids) request ids.
-    #[error("{entity} is busy: {waiting} commands are waiting")]
+    #[error("{}", busy_message(.entity, .waiting))]
     Busy {
-        /// The entity.
+        /// The entity. For a full outbox, the kind is `duractor.outbox`, and the key describes the
+        /// sender and the receiver that has most of its pending deliveries.
         entity: EntityId,
-        /// The number of commands, deliveries or request ids that count against the limit.
+        /// The number of items, such as commands or deliveries, that count against the limit.
         waiting: usize,
     },
     /// The node has reached its limit of pending commands (backpressure). Retry later.
@@ -80,7 +85,7 @@ pub enum AskError {
         reason: Arc<str>,
     },
     /// The handler or `apply` panicked on this command, or its output cannot be written. The entity
-    /// restarts from its stored events.
+    /// continues from its stored events.
     #[error("{entity} crashed while handling the command: {reason}")]
     Crashed {
         /// The entity.

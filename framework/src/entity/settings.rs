@@ -97,7 +97,10 @@ pub struct EntitySettings {
     /// to 64.
     pub reminders: usize,
     /// The number of times that a delivery or a reminder's command can be rejected before it is
-    /// abandoned. Defaults to 20, which takes a few minutes.
+    /// abandoned. Defaults to 20, which takes about two minutes.
+    ///
+    /// A command is abandoned after fewer rejections if it has been failing for that long. The time
+    /// that a delivery waits behind an abandoned one counts. Each attempt above 20 adds 10 seconds.
     ///
     /// Only failures that a retry is unlikely to fix count as rejections, such as an unknown
     /// command or a failing handler. A reminder or a delivery outcome whose command this release
@@ -114,8 +117,9 @@ pub struct EntitySettings {
     pub remember: bool,
     /// How long [`ask`](crate::EntityRef::ask) waits for a reply. Defaults to 5 seconds.
     pub ask_timeout: Duration,
-    /// The initial delay before a failed entity restarts. It doubles with each consecutive failure
-    /// (exponential backoff). Defaults to 100 ms.
+    /// The initial delay before an entity restarts after a failed write or recovery. It doubles
+    /// with each consecutive failure (exponential backoff). Defaults to 100 ms. A command that
+    /// panics causes no delay.
     pub restart_min: Duration,
     /// The maximum delay before a failed entity restarts. Defaults to 10 seconds.
     pub restart_max: Duration,

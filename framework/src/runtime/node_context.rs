@@ -176,11 +176,9 @@ pub(crate) trait WakeupScheduler: Send + Sync {
     /// Records that the entity needs no wakeup before `due`, or none at all.
     fn leave(&self, entity: &EntityId, shard: ShardId, due: Option<Timestamp>, forget: bool);
 
-    /// Records another crash of the entity on a work item.
-    fn crashed(&self, entity: &EntityId, shard: ShardId, work: (u8, u64));
-
-    /// Returns how often the entity crashed on a work item.
-    fn crashes(&self, entity: &EntityId, shard: ShardId, work: (u8, u64)) -> u32;
+    /// Records the rejection of a work item, given as its number and sort. Returns for how long it
+    /// has been failing, also in earlier incarnations.
+    fn rejected(&self, entity: &EntityId, shard: ShardId, work: (u64, u8)) -> Duration;
 }
 
 /// This node's ownership state for a shard.

@@ -28,6 +28,7 @@ use crate::{
         mailbox::{EntityRegistry, Mailbox, RejectedCommand},
         node_context::{DynRegistry, NodeContext},
         replica_cache::ReplicaRead,
+        stored_reply::or_stored_reply,
         system_commands::{inspect_system_state, wake},
     },
     sharding::router::InboundCommand,
@@ -222,6 +223,7 @@ impl DynRegistry for EntityRegistry {
                 Err(error) => reply.send(Err(error)),
             };
         }
+        let reply = or_stored_reply(&self.shared.journal, &entity, &options, reply);
         let reply = match options.origin.as_deref().cloned() {
             Some(origin) => recall_if_undecodable(&self, &entity, origin, reply),
             None => reply,

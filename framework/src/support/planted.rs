@@ -106,5 +106,7 @@ duractor_journal::planted_bugs! {
         OldClaimAccepted,
         /// Each command sent with `tell` is retried alone.
         TellOvertakes,
+        /// A command that panics restarts its entity after a delay that grows with each panic.
+        PoisonDelaysOthers,
     }
 }

@@ -587,6 +587,8 @@ async fn long_timeout_does_not_keep_entities_locked_for_unready_participant() {
     let (world, minute) = (World::new(), 60 * SECOND);
     let node = start_with(&world, EntitySettings::default().restart_backoff(minute, minute)).await;
     let [a, b] = &funded_purses(&node, true, 10).await;
+    // The recovery after the panic fails, so the entity waits for its restart.
+    world.journal.fail_reads(1, JournalError::Read { path: "x".into(), message: "planted".into() });
     b.ask(Panic {}).await.unwrap_err();
     let running = tokio::spawn(transfer(&node, a, b, 4).timeout(3 * minute).run());
     sleep(10 * SECOND).await;

@@ -11,6 +11,7 @@ pub(crate) mod image;
 mod kept;
 mod multi_site;
 pub(crate) mod pipeline;
+mod rollback;
 mod snapshot;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -130,6 +131,10 @@ pub(crate) struct StateMachine {
     /// Whether the journal's lease has run out, so that lease reads need a confirmation too.
     lacks_lease: bool,
     backlog: BacklogState,
+    /// The number of running side effects.
+    side_effects: u32,
+    /// Set while a handler runs. It remains set if that panics.
+    in_handler: bool,
 }
 
 /// A batch to submit to the journal.
@@ -160,7 +165,7 @@ pub(crate) enum Decision {
     /// This must be written atomically with other entities' batches. The entity is locked until
     /// then.
     Considered(Offer),
-    /// The state may be partially changed, so this incarnation must end. Nothing was submitted.
+    /// The state may be partially changed, so it must be recovered again. Nothing was submitted.
     Crashed(BoxEnvelope, String),
 }
 
@@ -196,6 +201,8 @@ impl StateMachine {
             shortage: None,
             lacks_lease: false,
             backlog: BacklogState::default(),
+            side_effects: 0,
+            in_handler: false,
         }
     }
 
@@ -331,6 +338,7 @@ impl StateMachine {
     /// be written to again, and every recovery would then repeat the replay.
     pub(crate) fn take_snapshot_after_replay(&mut self, rules: &Rules, now: Timestamp) {
         self.window.expire(now, &rules.settings);
+        self.meta.expire_replies(now);
         self.snapshot_deferred |= self.wants_snapshot(&rules.settings, 0);
         self.take_deferred_snapshot(rules);
     }
@@ -392,6 +400,7 @@ impl StateMachine {
         let mut unstashed = VecDeque::new();
         self.window.expire(now, &rules.settings);
         self.unwritten.expire(now, &rules.settings);
+        self.meta.expire_replies(now);
         if envelope.is_step() {
             return (self.step(rules, now, envelope), unstashed);
         }
@@ -486,8 +495,10 @@ impl StateMachine {
             envelope.repeat(None);
             ErasedEffect::default()
         } else {
+            self.in_handler = true;
             envelope.handle(&*rules.entity, &*self.state, &self.context)
         };
+        self.in_handler = false;
         if is_multi_site {
             self.check_multi_site(rules, &effect)?;
         }
@@ -497,6 +508,9 @@ impl StateMachine {
         let is_accepted = envelope.is_accepted_work();
         if effect.stash && !is_accepted {
             self.check_stash(rules)?;
+        }
+        if !is_accepted {
+            self.check_side_effects(rules, &effect.after)?;
         }
         let timers = self.check_timers(&effect.after, &rules.settings, is_accepted)?;
         // A stashed command has not been executed yet.

@@ -10,6 +10,7 @@
 //! it. All decisions are made in [`core`](crate::entity::state_machine), and the phases carry
 //! them out.
 
+mod attempts;
 mod await_ownership;
 mod background;
 mod command_span;
@@ -26,6 +27,7 @@ mod realign;
 mod remote_backlog;
 mod replay;
 mod replica_state;
+mod rollback;
 mod running;
 mod snapshot;
 mod stopping;
@@ -73,6 +75,8 @@ struct Incarnation {
     watch: Option<DecisionWatcher>,
     /// Whether the incarnation has not yet completed a command successfully.
     unproven: bool,
+    /// When the last rollback ended.
+    rolled_back: Option<Instant>,
 }
 
 /// Whether an incarnation accepts more commands. If not, it ends once its pipeline is empty.
@@ -80,6 +84,8 @@ enum End {
     No,
     /// A handler requested passivation.
     Passivate,
+    /// A command failed. The incarnation continues once it has recovered its state again.
+    Rollback(String),
     /// The incarnation failed and cannot continue.
     Crash(String),
     /// The entity was erased, so nothing more may be saved.
@@ -132,8 +138,12 @@ impl Actor for EntityActor {
             // Boxed, so that the actor's future stays small.
             None => Box::pin(Incarnation::recover(&mailbox, generation, &myself)).await?,
         };
-        match resident.insert(running).run()? {
-            Turn::Unfinished => {
+        let running = resident.insert(running);
+        match running.run()? {
+            turn @ (Turn::Unfinished | Turn::Failed) => {
+                if turn == Turn::Failed {
+                    running.roll_back().await;
+                }
                 // The mailbox still considers the actor awake, so nothing else sends this.
                 myself.cast(Wake)?;
                 // Otherwise ractor would take that message immediately, and Tokio would let it
@@ -173,6 +183,10 @@ impl Resident for Incarnation {
         self.process_mailbox()
     }
 
+    fn roll_back(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(self.recover_again())
+    }
+
     fn can_end_without_actor(&self) -> bool {
         self.has_never_had_work()
             && !self.needs_last_snapshot()
@@ -203,6 +217,7 @@ impl Incarnation {
             ownership_guard: None,
             watch: None,
             unproven: true,
+            rolled_back: None,
         });
         incarnation.begin(actor).await?;
         Ok(incarnation)

@@ -10,12 +10,9 @@ use duractor_journal::{AppendBatch, Appended};
 
 use super::{End, Incarnation};
 use crate::{
-    entity::{
-        error::{AskError, is_batch_rejected},
-        state_machine::{
-            PendingBatch,
-            pipeline::{PendingReply, Released},
-        },
+    entity::state_machine::{
+        PendingBatch,
+        pipeline::{PendingReply, Released},
     },
     runtime::mailbox::Notice,
 };
@@ -112,13 +109,7 @@ impl Incarnation {
             // The state after a rejected batch never existed.
             let snapshot = snapshot.filter(|_| error.is_none());
             match (envelope, error) {
-                (Some(envelope), Some(error)) => {
-                    // The next incarnation would write the same batch.
-                    if matches!(&error, AskError::Journal(error) if is_batch_rejected(error)) {
-                        self.crashed_on(envelope.options().origin.as_deref());
-                    }
-                    self.mailbox.reject(envelope, error);
-                }
+                (Some(envelope), Some(error)) => self.mailbox.reject(envelope, error),
                 (Some(envelope), None) => {
                     self.reset_failures();
                     let command = envelope.name();

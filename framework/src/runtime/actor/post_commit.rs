@@ -38,7 +38,7 @@ const DELETED_SHARE_ATTEMPTS: usize = 3;
 pub(super) struct Timer {
     /// Distinguishes the timer from a cancelled one with the same name.
     number: u64,
-    name: String,
+    pub(super) name: String,
     command: BoxEnvelope,
     _task: AbortOnDrop,
 }

@@ -9,7 +9,7 @@ use duractor_journal::{RequestId, Timestamp};
 use ractor::ActorProcessingErr;
 use tokio::time::Instant;
 
-use super::{End, Incarnation, command_span};
+use super::{Incarnation, command_span};
 use crate::{
     entity::{
         erased_effect::{BoxEnvelope, Ticket},
@@ -58,7 +58,11 @@ impl Incarnation {
                 Work::Nothing => {
                     self.confirm_reads();
                     self.on_idle()?;
-                    return Ok(self.waiting_turn());
+                    return Ok(if self.can_roll_back() {
+                        Turn::Failed
+                    } else {
+                        self.waiting_turn()
+                    });
                 }
             }
             self.release();
@@ -97,6 +101,11 @@ impl Incarnation {
         if envelope.options().is_revoked() {
             return self.mailbox.reject(envelope, Ticket::out_of_order(self.mailbox.shard()));
         }
+        if let Some(error) = self.mailbox.unreported_failure(&envelope, now) {
+            return core.reject_when_confirmed(envelope, error);
+        }
+        let reminder = self.background_work.awaited_reminder(&envelope);
+        core.set_tasks(self.mailbox.tasks());
         core.set_backpressure(self.mailbox.kind.shared.journal.shortage(self.mailbox.shard()));
         if envelope.options().lease_read {
             core.set_lease(self.mailbox.kind.shared.journal.has_lease(self.mailbox.shard()));
@@ -139,12 +148,10 @@ impl Incarnation {
             Decision::Held => {}
             Decision::Submit(draft) => self.submit(draft),
             Decision::Considered(offer) => self.offer(offer),
-            Decision::Crashed(envelope, reason) => {
-                self.crashed_on(envelope.options().origin.as_deref());
-                let entity = self.mailbox.id.clone();
-                self.end = End::Crash(reason.clone());
-                self.mailbox.reject(envelope, AskError::Crashed { entity, reason });
-            }
+            Decision::Crashed(envelope, reason) => self.crashed(envelope, reason),
+        }
+        if let Some(id) = reminder {
+            self.reminder_handled(id);
         }
         if is_step {
             self.watch(false);

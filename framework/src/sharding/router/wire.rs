@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     codec::CodecError,
-    entity::{error::AskError, metadata::Metadata, system_state::Origin},
+    entity::{error::AskError, full_outbox::outbox_in, metadata::Metadata, system_state::Origin},
     net::framing::{Rejection, open, pack, short, unpack},
 };
 
@@ -200,7 +200,10 @@ impl Rejection {
         let with_node = |text: String| format!("node {node}: {text}");
         match reason {
             ErrorDetail::UnknownCommand => AskError::unknown_command(entity.kind(), command),
-            ErrorDetail::Busy(waiting) => AskError::Busy { entity, waiting: waiting as usize },
+            ErrorDetail::Busy(waiting) => {
+                let entity = outbox_in(&self.text).unwrap_or(entity);
+                AskError::Busy { entity, waiting: waiting as usize }
+            }
             ErrorDetail::NodeBusy(open) => AskError::NodeBusy { open },
             ErrorDetail::Timeout => AskError::Timeout { entity },
             ErrorDetail::Expired => AskError::Expired { entity },
