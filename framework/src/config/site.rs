@@ -16,7 +16,7 @@ section_with_defaults! {
         /// The admin APIs of the sites. A site may have several, and this site's own are ignored.
         pub peers: Vec<SitePeer>,
         /// The site of which a new, empty cluster becomes a standby. Afterwards, the role is
-        /// stored.
+        /// stored, and that site may be removed from the peers.
         pub follow: String,
         /// The backup location of that site, to read its changes from instead of its admin API.
         pub backup_url: String,
@@ -67,8 +67,6 @@ impl SiteSection {
             return (!backup_url.is_empty()).then_some(("site.follow", follow, reason));
         } else if follow == name {
             ("site.follow", follow, "must differ from site.name")
-        } else if backup_url.is_empty() && self.urls(follow).next().is_none() {
-            ("site.follow", follow, "must be one of the sites in site.peers")
         } else {
             return None;
         })

@@ -12,7 +12,7 @@ use futures_util::{FutureExt, future::BoxFuture};
 use serde::Serialize;
 
 use super::{
-    begin,
+    contents,
     context::{Context, term_of},
     erase,
     error::{Result, rejected, unavailable, unrelated},
@@ -23,7 +23,6 @@ use super::{
     verify,
     wire::{Extra, Operation, OwnerRequest, PeerMessage, PeerRequest, decode, encode},
 };
-use crate::format::data::Data;
 
 impl SiteHooks for Context {
     fn answer(
@@ -69,7 +68,7 @@ fn owner(cx: &Context, shard: ShardId, request: OwnerRequest) -> Reply<'_> {
     match request {
         OwnerRequest::Peer(message) => peer(cx, message).boxed(),
         OwnerRequest::Operator(operation) => operator(cx, operation),
-        OwnerRequest::FindData => reply(begin::find_data(cx, shard)),
+        OwnerRequest::FindData => reply(contents::find_data(cx, shard)),
         OwnerRequest::Read { task, max_bytes } => reply(source::read_here(cx, task, max_bytes)),
         OwnerRequest::Changed { task, max_bytes } => {
             reply(verify::changed_here(cx, task, max_bytes))
@@ -82,8 +81,8 @@ fn owner(cx: &Context, shard: ShardId, request: OwnerRequest) -> Reply<'_> {
         OwnerRequest::ReadMultiSite { after, reader, max_bytes } => {
             reply(merge::read_here(cx, (shard, after), reader, max_bytes))
         }
-        OwnerRequest::Merge(data) => {
-            reply(async move { Ok(cx.runtime.merge(Data::from_plain(&data)?.events).await?) })
+        OwnerRequest::Merge(data, keeps_backlogs) => {
+            reply(merge::merge_here(cx, shard, data, keeps_backlogs.0 == Some(true)))
         }
         OwnerRequest::Unpurged { erasures, commit } => {
             reply(async move { Ok(cx.runtime.unpurged(shard, erasures, commit).await?) })
@@ -106,6 +105,7 @@ async fn peer(cx: &Context, message: PeerMessage) -> Result<Bytes> {
         return Err(unrelated(&to));
     }
     role::learn(cx, &history).await?;
+    let is_rival = matches!(extra.0, Some(Extra::Rival(_)));
     let receipt = match extra.0 {
         Some(Extra::Receipt(receipt)) => Some(receipt),
         Some(Extra::Rival(theirs)) => greet::consider(cx, &theirs).await.map(|()| None)?,
@@ -125,6 +125,7 @@ async fn peer(cx: &Context, message: PeerMessage) -> Result<Bytes> {
         agrees()?;
     }
     match request {
+        PeerRequest::Hello if is_rival => reply(greet::rival_hello(cx)).await,
         PeerRequest::Hello => reply(greet::hello(cx)).await,
         PeerRequest::Shapes => encode(&cx.runtime.shapes().await?),
         PeerRequest::Pull { cursor, tasks, budget } => {

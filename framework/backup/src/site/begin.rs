@@ -1,24 +1,28 @@
 //! Recording a site's first role.
 
+use std::time::Duration;
+
 use duractor::{
-    EntityId, Seq, ShardId,
+    Seq,
     site::{
         SiteRole,
-        internal::{PrimaryTerm, SiteLineage, SiteRecord, SiteRuntime},
+        internal::{PrimaryTerm, SiteLineage, SiteRecord},
     },
 };
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::{
-    context::{Context, LEADER, SHORT},
-    error::{Result, rejected, unavailable},
+    contents::{self, any_entity},
+    context::{Context, LEADER, SHORT, State},
+    error::{Result, is_unnamed, rejected, unavailable},
     greet, rivals, role,
-    wire::{Hello, OwnerRequest, PeerRequest},
+    wire::{Hello, PeerRequest, Trailing},
 };
 
-/// The number of entities that are listed at a time.
-const PAGE: usize = 1024;
+/// How long an empty cluster waits for a site that has just got its settings to record a role. That
+/// site may be waiting for this one.
+const FIRST_ROLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The range of the random part of a new standby's lineage, which tells two standbys apart.
 const LINEAGE_SPREAD: u64 = 512;
 
@@ -50,8 +54,6 @@ pub(super) async fn begin(context: &Context, until: Instant) -> Result<()> {
     };
     // A restored site starts as a primary, and is fenced before it serves if another outranks it.
     let source = if !settings.follow.is_empty() && role::promoted(context).await?.1 == 0 {
-        // The site is passive with or without a record.
-        context.runtime.end_asking();
         Some(configured_source(context).await?)
     } else if context.node.lineage().restore_point().is_none() && !planted!(ServesUnasked) {
         find_source(context, &record.history, until).await?
@@ -88,6 +90,11 @@ async fn configured_source(context: &Context) -> Result<Source> {
         )));
     }
     let site = &context.settings().follow;
+    if context.backups.is_none() && !context.peers().contains(site.as_str()) {
+        return Err(rejected(format!("site.follow is {site:?}, which is not in site.peers")));
+    }
+    // The site is passive with or without a record.
+    context.runtime.end_asking();
     let hello = context.ask_site::<Hello>(site, PeerRequest::Hello, SHORT).await;
     let history = match (hello, &context.backups) {
         (Ok(hello), _) => hello.history,
@@ -109,37 +116,59 @@ async fn find_source(
     let peers = context.peers();
     let polls: Vec<_> = peers.iter().map(|site| greet::poll(context, site, until)).collect();
     for (site, reply) in peers.iter().zip(join_all(polls).await) {
-        // A site that falls silent has not withdrawn its answer.
-        match reply {
-            Ok(Some(hello)) => drop(context.state().heard.insert(site.to_string(), hello)),
-            Ok(None) => drop(context.state().heard.remove(*site)),
-            Err(_) => {}
-        }
+        record_reply(&mut context.state(), site, reply);
     }
-    if context.state().heard.is_empty() {
+    let unnamed = context.state().unnamed.keys().next().cloned();
+    if unnamed.is_none() && context.state().heard.is_empty() {
         return Ok(None);
     }
     let is_empty = any_entity(context).await?.is_none();
-    let state = context.state();
-    let source = rivals::choose_source(first, is_empty, &state.heard)?;
-    Ok(source.map(|(site, hello)| (site.clone(), hello.history.clone())))
-}
-
-async fn any_entity(context: &Context) -> Result<Option<EntityId>> {
-    let map = context.map();
-    let requests = map.shards().map(|shard| (shard, OwnerRequest::FindData)).collect();
-    let found: Vec<Option<EntityId>> = context.ask_owners(&map, requests).await?;
-    Ok(found.into_iter().flatten().next())
-}
-
-pub(super) async fn find_data(context: &Context, shard: ShardId) -> Result<Option<EntityId>> {
-    let mut after = None;
-    loop {
-        let page = context.node.journal().entities(shard, after.as_ref(), PAGE).await?;
-        after = page.get(PAGE - 1).cloned();
-        let found = page.into_iter().find(SiteRuntime::is_shared);
-        if found.is_some() || after.is_none() {
-            return Ok(found);
-        }
+    if !is_empty {
+        challenge_primaries(context, first).await?;
     }
+    let state = context.state();
+    match (rivals::choose_source(first, is_empty, &state.heard)?, unnamed) {
+        (None, Some(site)) if is_empty => Err(rejected(format!(
+            "this cluster is empty, but {site} runs without site.name and may have data; give it \
+             its site settings, or remove it from site.peers"
+        ))),
+        (source, _) => Ok(source.map(|(site, hello)| (site.clone(), hello.history.clone()))),
+    }
+}
+
+fn record_reply(state: &mut State, site: &str, reply: Result<Option<Hello>>) {
+    match reply {
+        Ok(Some(hello)) => {
+            state.unnamed.remove(site);
+            state.heard.insert(site.to_owned(), hello);
+        }
+        Ok(None) => {
+            state.heard.remove(site);
+            if let Some(named) = state.unnamed.get_mut(site)
+                && named.get_or_insert_with(Instant::now).elapsed() >= FIRST_ROLE_TIMEOUT
+            {
+                state.unnamed.remove(site);
+            }
+        }
+        Err(error) if is_unnamed(&error) => drop(state.unnamed.insert(site.to_owned(), None)),
+        // A site that falls silent has not withdrawn its answer.
+        Err(_) => {}
+    }
+}
+
+/// Has the primaries fenced that this cluster would outrank. If it is outranked itself, it stays
+/// without a role, so that other settings can still start it.
+async fn challenge_primaries(context: &Context, first: &[PrimaryTerm]) -> Result<()> {
+    let unrelated = rivals::unrelated_primaries(first, &context.state().heard);
+    for (site, is_followed) in unrelated {
+        let mut age = contents::age(context).await;
+        // A stray directory must not replace a primary that other sites rely on, unless that is
+        // empty.
+        age.created.take_if(|_| is_followed);
+        let standing = Trailing(Some((0, Trailing(Some(age)))));
+        let ours = Hello { role: SiteRole::Primary, history: first.to_vec(), standing };
+        let theirs = greet::challenge(context, &site, ours).await?;
+        context.state().heard.insert(site, theirs);
+    }
+    Ok(())
 }

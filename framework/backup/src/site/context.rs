@@ -27,8 +27,8 @@ use super::{
     error::{Result, SiteError, no_role, rejected, unavailable},
     status::Verification,
     wire::{
-        Budget, Digest, Extra, Hello, OwnerRequest, PeerMessage, PeerRequest, ScanCursor, Trailing,
-        decode_reply, encode,
+        Age, Budget, Digest, Extra, Hello, OwnerRequest, PeerMessage, PeerRequest, ScanCursor,
+        Trailing, decode_reply, encode,
     },
 };
 use crate::{
@@ -92,6 +92,11 @@ pub(super) struct State {
     pub(super) peers: BTreeMap<String, Peer>,
     /// The last hello of each site, while this one has no role.
     pub(super) heard: BTreeMap<String, Hello>,
+    /// The sites that have responded without site settings, and have no role yet. Each has the time
+    /// at which it first responded with them.
+    pub(super) unnamed: BTreeMap<String, Option<Instant>>,
+    /// The cluster's age, when it was last determined.
+    pub(super) age: Age,
     /// How far the nodes must purge shard 0 for the inbox to lack each erased entity.
     pub(super) inbox_purges: BTreeMap<[u8; 32], Seq>,
     problems: BTreeMap<String, Problem>,

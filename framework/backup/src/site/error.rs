@@ -37,6 +37,12 @@ pub(super) fn no_role(site: &str) -> SiteError {
     unavailable(format!("the site {site} has no role yet"))
 }
 
+/// Returns whether an error is the admin API's reply on a node without `site.name`. Other releases
+/// send this text too.
+pub(super) fn is_unnamed(error: &SiteError) -> bool {
+    error.to_string().contains("replication between sites is off")
+}
+
 /// The reply to a reader that has received what this site lacks. Readers compare this text.
 pub(super) fn diverged() -> SiteError {
     rejected(

@@ -7,6 +7,7 @@ use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
 use super::{
+    contents,
     context::{Context, SHORT},
     error::{Result, SiteError, no_role, unrelated},
     history, role,
@@ -17,9 +18,25 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Returns what this site tells the others.
 pub(super) async fn hello(context: &Context) -> Result<Hello> {
-    let promoted = Trailing(Some(role::promoted(context).await?.1));
+    let standing = Trailing(Some((role::promoted(context).await?.1, Trailing(None))));
     let (_, record) = context.record()?;
-    Ok(Hello { role: record.role, history: record.history.clone(), promoted })
+    Ok(Hello { role: record.role, history: record.history.clone(), standing })
+}
+
+/// Returns what this site tells one whose history is unrelated.
+pub(super) async fn rival_hello(context: &Context) -> Result<Hello> {
+    // A primary that is yielding because it is empty must not report a write that has just arrived.
+    let is_primary = hello(context).await?.is_primary();
+    let _turn = if is_primary { Some(context.turn.lock().await) } else { None };
+    hello_with_age(context).await
+}
+
+async fn hello_with_age(context: &Context) -> Result<Hello> {
+    let mut hello = hello(context).await?;
+    if let (true, Some((_, age))) = (hello.is_primary(), &mut hello.standing.0) {
+        age.0 = Some(contents::age(context).await);
+    }
+    Ok(hello)
 }
 
 /// Tells another site about this one. It replies after it has recorded any new role.
@@ -27,13 +44,18 @@ async fn hail(context: &Context, site: &str) -> Result<Hello> {
     match context.ask_site(site, PeerRequest::Hello, SHORT).await {
         // A site rejects an unrelated history.
         Err(SiteError::Rejected(_)) if context.record().is_ok() => {
-            let extra = Trailing(Some(Extra::Rival(hello(context).await?)));
-            let request = PeerRequest::Hello;
-            let message = PeerMessage { to: site.into(), history: Vec::new(), request, extra };
-            context.send(&message, SHORT).await
+            challenge(context, site, rival_hello(context).await?).await
         }
         reply => reply,
     }
+}
+
+/// Sends a hello to a site with an unrelated history, which is fenced if it is outranked.
+pub(super) async fn challenge(context: &Context, site: &str, ours: Hello) -> Result<Hello> {
+    let extra = Trailing(Some(Extra::Rival(ours)));
+    let request = PeerRequest::Hello;
+    let message = PeerMessage { to: site.into(), history: Vec::new(), request, extra };
+    context.send(&message, SHORT).await
 }
 
 /// Records the role that follows from another site's hello.
@@ -44,7 +66,7 @@ pub(super) async fn consider(context: &Context, theirs: &Hello) -> Result<()> {
     let _turn = context.turn.lock().await;
     let (version, record) = context.record()?;
     if history::is_related(&record.history, &theirs.history)
-        || !hello(context).await?.yields_to(theirs)
+        || !hello_with_age(context).await?.yields_to(theirs)
         || planted!(NoFencing)
     {
         return Ok(());

@@ -5,6 +5,7 @@
 
 mod answer;
 mod begin;
+mod contents;
 mod context;
 mod erase;
 mod error;
@@ -137,6 +138,8 @@ impl Site {
 
     /// Starts comparing every entity of this standby with its source's, unless that has begun. A new
     /// leader forgets it, so repeat the call until [`SiteStatus::verification`] is complete.
+    ///
+    /// Snapshots are not compared, but an entity with deleted events must recover from its own.
     ///
     /// # Errors
     ///

@@ -3,12 +3,15 @@
 
 use std::{cmp::Ordering, collections::BTreeMap};
 
-use duractor::site::{SiteRole, internal::PrimaryTerm};
+use duractor::{
+    Timestamp,
+    site::{SiteRole, internal::PrimaryTerm},
+};
 
 use super::{
     error::{Result, rejected},
     history,
-    wire::Hello,
+    wire::{Age, Hello},
 };
 
 /// Returns the lineage that the last promotion or switchover in a history began, or 0.
@@ -22,11 +25,16 @@ impl Hello {
     }
 
     fn promotion(&self) -> u64 {
-        last_promotion(&self.history).max(self.promoted.0.unwrap_or(0))
+        last_promotion(&self.history).max(self.standing.0.as_ref().map_or(0, |it| it.0))
+    }
+
+    fn age(&self) -> Option<Age> {
+        self.standing.0.as_ref()?.1.0
     }
 
     /// Returns whether this primary must yield to what another site reports. Of two primaries,
-    /// exactly one does: the later promotion wins, and otherwise the history that began first.
+    /// at most one does. The later promotion wins, then a site with data over an empty one, then
+    /// the older cluster, and then the history that began first.
     pub(super) fn yields_to(&self, theirs: &Self) -> bool {
         let (Some(ours), Some(newest)) = (self.history.last(), theirs.history.last()) else {
             return false;
@@ -36,13 +44,36 @@ impl Hello {
             return false;
         }
         let began = |it: &Self| it.history.first().map(|term| term.lineage.at);
+        // What is unknown counts against yielding. Earlier releases compare only the histories.
+        let (own_age, their_age) =
+            self.age().zip(theirs.age()).map_or_else(Default::default, |(own, other)| {
+                let best = (own.has_data == Some(false), own.created.unwrap_or_default());
+                let worst =
+                    (other.has_data != Some(true), other.created.unwrap_or(Timestamp(u64::MAX)));
+                (best, worst)
+            });
         match theirs.promotion().cmp(&self.promotion()) {
             Ordering::Equal => {
-                theirs.is_primary() && (began(theirs), &newest.site) < (began(self), &ours.site)
+                theirs.is_primary()
+                    && (their_age, began(theirs), &newest.site) < (own_age, began(self), &ours.site)
             }
             order => order.is_gt(),
         }
     }
+}
+
+/// Returns the primaries that are unrelated to the history `first`, each with whether another site
+/// shares its history.
+pub(super) fn unrelated_primaries(
+    first: &[PrimaryTerm],
+    heard: &BTreeMap<String, Hello>,
+) -> Vec<(String, bool)> {
+    let is_rival = |it: &Hello| it.is_primary() && !history::is_related(first, &it.history);
+    let is_shared = |primary: &Hello| {
+        heard.values().filter(|it| history::is_related(&it.history, &primary.history)).count() > 1
+    };
+    let rivals = heard.iter().filter(|(_, it)| is_rival(it));
+    rivals.map(|(site, it)| (site.clone(), is_shared(it))).collect()
 }
 
 /// Returns the site that a cluster without a role and without `site.follow` must follow, or `None`

@@ -24,7 +24,7 @@ pub(super) async fn commit(context: &Context, version: Seq, record: &SiteRecord)
     let primary = &term_of(record)?.site;
     match role {
         SiteRole::Fenced => {
-            tracing::error!(primary, "another site was promoted; this site is fenced")
+            tracing::error!(primary, "another site is the primary; this site is fenced")
         }
         _ => tracing::info!(?role, primary, "recorded the site's role"),
     }

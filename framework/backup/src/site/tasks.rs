@@ -96,10 +96,13 @@ async fn keep_following(context: &Context) {
 
 async fn keep_merging(context: &Context, site: &str) {
     let activity = format!("merge the multi-site entities of {site}");
+    let backlogs = format!("merge every multi-site entity of {site}");
     let mut merger = Merger::default();
     loop {
         let next = Instant::now() + context.interval();
-        if context.note(&activity, merger.step(context, site).await) != Some(true) {
+        let has_more = context.note(&activity, merger.step(context, site).await);
+        context.note(&backlogs, merger.check_backlogs());
+        if has_more != Some(true) {
             sleep_until(next).await;
         }
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duractor::{
-    EntityId, Position, Seq, ShardId, ShardMap,
+    EntityId, Position, Seq, ShardId, ShardMap, Timestamp,
     erasure::Erasure,
     site::{
         SiteRole,
@@ -152,7 +152,7 @@ pub(super) enum OwnerRequest {
     /// The reply to the message.
     Peer(PeerMessage),
     Operator(Operation),
-    /// An application entity if the shard has any, as `Option<EntityId>`.
+    /// `Option<EntityId>`: a shared entity if the shard has any, preferably an application's.
     FindData,
     /// `(Task, (Bytes, bool))`: the changes, and whether snapshots stand in for some events.
     Read {
@@ -179,8 +179,8 @@ pub(super) enum OwnerRequest {
         reader: u64,
         max_bytes: usize,
     },
-    /// `()`.
-    Merge(Bytes),
+    /// [`Unmerged`], if the flag is set. Otherwise `()`, or the error of any entity.
+    Merge(Bytes, Trailing<bool>),
     /// `Option<String>`: why the nodes may still have one of the entities.
     Unpurged {
         erasures: Vec<(Erasure, String)>,
@@ -210,9 +210,22 @@ pub(super) enum Operation {
 pub(super) struct Hello {
     pub(super) role: SiteRole,
     pub(super) history: Vec<PrimaryTerm>,
-    /// The lineage that the site's last promotion began, also before a restore, or 0.
-    pub(super) promoted: Trailing<u64>,
+    /// The lineage that the site's last promotion began, also before a restore, or 0. A primary
+    /// also tells a site with an unrelated history its age.
+    pub(super) standing: Trailing<(u64, Trailing<Age>)>,
 }
+
+/// What ranks unrelated primaries after their promotions. A value is `None` if it is unknown.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(super) struct Age {
+    /// Whether the site has an entity of the application.
+    pub(super) has_data: Option<bool>,
+    /// When the cluster was created or restored.
+    pub(super) created: Option<Timestamp>,
+}
+
+/// The entities that may lack some of their events, and the error of one of them.
+pub(super) type Unmerged = Trailing<(Vec<EntityId>, String)>;
 
 /// Positions in another site's shards. It is also stored as JSON.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -314,8 +327,6 @@ pub(super) struct Digest {
 
 #[cfg(test)]
 mod tests {
-    use duractor::Timestamp;
-
     use super::*;
 
     #[test]
@@ -347,8 +358,16 @@ mod tests {
 
         let origin = Origin { is_encrypted: true, receipt: None };
         assert_eq!(encode(&Trailing(Some(origin))).unwrap()[..], [1, 1, 0]);
-        assert_eq!(decode::<Hello>(&[1, 0, 0]).unwrap().promoted.0, None);
-        assert_eq!(decode::<Hello>(&[1, 0, 0, 7]).unwrap().promoted.0, Some(7));
+        let standing = |bytes: &[u8]| decode::<Hello>(bytes).unwrap().standing.0;
+        assert!(standing(&[1, 0, 0]).is_none());
+        assert!(matches!(standing(&[1, 0, 0, 7]), Some((7, Trailing(None)))));
+        let age = standing(&[1, 0, 0, 7, 1, 0, 1, 9]).unwrap().1.0.unwrap();
+        assert_eq!((age.has_data, age.created), (Some(false), Some(Timestamp(9))));
+
+        let merge = |flag| encode(&OwnerRequest::Merge("x".into(), Trailing(flag))).unwrap();
+        assert_eq!(merge(None)[..], [1, 9, 1, b'x']);
+        assert_eq!(merge(Some(true))[..], [1, 9, 1, b'x', 1]);
+        assert!(decode::<Unmerged>(&encode(&()).unwrap()).unwrap().0.is_none());
     }
 
     #[test]

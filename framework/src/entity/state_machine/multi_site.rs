@@ -3,9 +3,9 @@
 //! Each site's stream has an entity's events in a causal order, and is read in that order. A site
 //! therefore only has to skip the events that it already has.
 
-use duractor_journal::{NewEvent, Timestamp};
+use duractor_journal::{JournalError, NewEvent, Timestamp};
 
-use super::{Halt, Outcome, PendingBatch, Rules, StateMachine, codec, crash};
+use super::{Halt, Outcome, PendingBatch, Rules, StateMachine, codec, crash, reject};
 use crate::{
     codec::event::Event,
     entity::{
@@ -82,6 +82,12 @@ impl StateMachine {
         let deletes = &*event.name == DELETED;
         if let Some(renumber) = rules.entity.renumber_event().filter(|_| !deletes) {
             event.payload = renumber(&event.payload, last).unwrap_or(event.payload);
+        }
+        // Another site may allow larger events, and a rejected batch would end the incarnation.
+        let (bytes, limit) = (event.payload.len(), rules.limits.max_payload_bytes);
+        if bytes > limit {
+            let (entity, what) = (self.context.entity.clone(), "event payload");
+            return Err(reject(JournalError::TooLarge { entity, what, bytes, limit }));
         }
         let bytes = self.check_capacity(rules, [&event])?;
         let NewEvent { name, schema_version, payload, .. } = &event;

@@ -20,7 +20,7 @@ use super::{
 use crate::{
     entity::{
         error::AskError,
-        multi_site::stamp::MULTI_SITE_TAG,
+        multi_site::stamp::{Clock, MULTI_SITE_TAG},
         state_machine::image,
         system_state::{SystemState, is_reserved},
     },
@@ -146,7 +146,7 @@ impl SiteRuntime {
         }
         for deletion in deletions {
             let Some(snapshot) = &deletion.snapshot else { continue };
-            if self.is_copied(&deletion.entity) && !is_multi_site(snapshot) {
+            if self.is_copied(&deletion.entity) && clock_of(snapshot).is_none() {
                 shards.entry(map.of(&deletion.entity)).or_default().deletions.push(deletion);
             } else if compacted && is_address(&deletion.entity) {
                 wakeups.add_snapshot(snapshot)?;
@@ -234,8 +234,8 @@ impl SiteRuntime {
     }
 }
 
-/// Returns whether a snapshot is of a multi-site entity, whose kind this node may not know.
-fn is_multi_site(snapshot: &Snapshot) -> bool {
-    let parts = image::split(image::generation(&snapshot.state).1).ok();
-    parts.and_then(|it| SystemState::unpack(it.system).ok()).is_some_and(|it| it.clock().is_some())
+/// Returns the clock in a snapshot of a multi-site entity, whose kind this node may not know.
+pub(super) fn clock_of(snapshot: &Snapshot) -> Option<Clock> {
+    let parts = image::split(image::generation(&snapshot.state).1).ok()?;
+    SystemState::unpack(parts.system).ok()?.clock().cloned()
 }

@@ -13,7 +13,10 @@ use duractor_journal::{Seq, ShardId, erasure::Erasure, shard_map::PerShard};
 use futures_util::future::BoxFuture;
 
 use crate::{
-    cluster::model::site::{SiteRecord, SiteRole},
+    cluster::model::{
+        readiness::NotReady,
+        site::{SiteRecord, SiteRole},
+    },
     config::SiteSection,
     entity::{error::AskError, system_state::is_reserved, txn_coordinator::COORDINATOR},
     runtime::node_context::NodeContext,
@@ -142,6 +145,16 @@ impl SiteWatch {
     pub(crate) fn role(&self) -> SiteRole {
         let initial = if self.is_primary() { SiteRole::Primary } else { SiteRole::Standby };
         lock(&self.record).as_ref().map_or(initial, |(_, record)| record.role)
+    }
+
+    /// Fails if the site neither is a primary nor follows one. A program may wait for readiness
+    /// before it starts the replication, so the check begins only then.
+    pub(crate) fn readiness(&self) -> Result<(), NotReady> {
+        match self.hooks.get() {
+            Some(_) if self.role() == SiteRole::Fenced => Err(NotReady::SiteFenced),
+            Some(_) if self.is_asking() => Err(NotReady::SiteUnconfirmed),
+            _ => Ok(()),
+        }
     }
 
     /// Returns the version of the record that a shard's latest claim has read.

@@ -3,10 +3,12 @@
 mod activities;
 mod clients;
 mod erasure;
+mod first_role;
 mod multi_site;
 mod one_primary;
 mod standby;
 mod stores;
+mod unmergeable;
 
 use std::{
     collections::BTreeMap,
@@ -30,6 +32,8 @@ struct Network {
     last_reply: Mutex<Option<&'static str>>,
     /// Whether requests take much longer than a local write.
     is_slow: AtomicBool,
+    /// Whether a site that has not been started responds like an admin API without `site.name`.
+    has_no_settings: AtomicBool,
 }
 
 impl SiteLink for Network {
@@ -39,11 +43,15 @@ impl SiteLink for Network {
         let is_slow = self.is_slow.load(SeqCst);
         let last_reply = *self.last_reply.lock().unwrap();
         let is_down = self.is_down.clone();
+        let error = match self.has_no_settings.load(SeqCst) {
+            true => "replication between sites is off; set site.name on every node",
+            false => "unreachable",
+        };
         Box::pin(async move {
             if is_slow {
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
-            let reply = site.ok_or("unreachable")?.answer(&request).await?;
+            let reply = site.ok_or(error)?.answer(&request).await?;
             let is_last = last_reply.is_some_and(|it| String::from_utf8_lossy(&reply).contains(it));
             is_down.fetch_or(is_last, SeqCst);
             Ok(reply)
