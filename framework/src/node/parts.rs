@@ -155,7 +155,9 @@ impl Node {
     /// A node with a full disk is not ready if the other nodes [serve in its
     /// place](NotReady::DiskFull). Nor is a node whose settings ask for a [component that is not
     /// running](NotReady::MissingComponent). That check begins 10 seconds after this method first
-    /// succeeds, so a program can wait for readiness before it starts its components.
+    /// succeeds, so a program can wait for readiness before it starts its components. A site is not
+    /// ready while it [has no confirmed role](NotReady::SiteUnconfirmed), or if it is
+    /// [fenced](NotReady::SiteFenced).
     ///
     /// # Errors
     ///
@@ -166,6 +168,7 @@ impl Node {
             Err(AskError::NodeFailed { .. }) => return Err(NotReady::Failed),
             Err(_) => return Err(NotReady::Stopping),
         }
+        self.shared.site().readiness()?;
         if self.lifecycle.first_ready.get_or_init(Instant::now).elapsed() < ATTACH_GRACE {
             return Ok(());
         }

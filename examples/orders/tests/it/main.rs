@@ -15,6 +15,7 @@ mod http;
 mod invoices;
 mod listing;
 mod metadata;
+mod migration_guide;
 mod operator;
 #[cfg(feature = "otlp")]
 mod otlp;

@@ -71,7 +71,7 @@ pub enum Health {
     Healthy,
     /// Every shard has a leader, but there are problems.
     Degraded,
-    /// At least one shard has no leader.
+    /// At least one shard has no leader, or the site is fenced or has no confirmed role.
     Unavailable,
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use duractor::{
-    Member, ShardId,
+    Member, NotReady, ShardId,
     cluster::{self, BalanceStatus, Cluster, DrainMode, moves::MovePhase},
     restore::RestoreTarget,
 };
@@ -261,7 +261,10 @@ pub(crate) async fn collect(context: &Shared) -> Result<Status, ApiError> {
         status.leads = shards.iter().filter(|it| it.leader == Some(node)).count() as u32;
         status.replicas = shards.iter().filter(votes).count() as u32;
     }
-    let health = match (shards.iter().all(|shard| shard.leader.is_some()), problems.is_empty()) {
+    let site_rejects = views.nodes.iter().all(|view| !view.ready)
+        && matches!(node.readiness(), Err(NotReady::SiteUnconfirmed | NotReady::SiteFenced));
+    let serves = !site_rejects && shards.iter().all(|shard| shard.leader.is_some());
+    let health = match (serves, problems.is_empty()) {
         (true, true) => Health::Healthy,
         (true, false) => Health::Degraded,
         (false, _) => Health::Unavailable,

@@ -146,7 +146,10 @@ impl EventSource {
         let entries = entries.filter(|(at, _)| is_new(at));
         Report {
             shards,
-            has_problems: has_problems || disk_full || !is_open,
+            has_problems: has_problems
+                || disk_full
+                || !is_open
+                || self.shared.site().readiness().is_err(),
             disk_full,
             quarantined: entries.map(|(_, entity)| entity.clone()).collect(),
             missed: if query.after.is_some() { missed } else { 0 },
