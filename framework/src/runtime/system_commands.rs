@@ -13,7 +13,7 @@ use crate::{
     entity::{
         context::Context,
         erased::{DynEntity, DynState},
-        erased_effect::{BoxEnvelope, Completion, Envelope, ErasedEffect, Options, Sent},
+        erased_effect::{BoxEnvelope, Completion, Envelope, ErasedEffect, Options, Sent, TimerId},
         error::AskError,
         event_sourced::EventSourced,
         system_state::{
@@ -40,6 +40,11 @@ pub(crate) trait SystemCommand: Send + 'static {
 
     /// See [`Envelope::take_remote_event`].
     fn take_remote_event(&mut self) -> Option<NewEvent> {
+        None
+    }
+
+    /// See [`Envelope::fired_timer`].
+    fn fired_timer(&self) -> Option<TimerId> {
         None
     }
 
@@ -109,6 +114,10 @@ impl<C: SystemCommand> Envelope for SystemEnvelope<C> {
 
     fn take_remote_event(&mut self) -> Option<NewEvent> {
         self.command.take_remote_event()
+    }
+
+    fn fired_timer(&self) -> Option<TimerId> {
+        self.command.fired_timer()
     }
 
     fn handle(

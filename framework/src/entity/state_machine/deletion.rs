@@ -7,7 +7,7 @@ use duractor_journal::Seq;
 
 use super::{Halt, Rules, StateMachine, kept::Written};
 use crate::entity::{
-    erased_effect::{ErasedEffect, TimerChange},
+    erased_effect::ErasedEffect,
     system_state::{Origin, Reserved, SystemRequest},
 };
 
@@ -26,9 +26,14 @@ impl StateMachine {
         self.seq() > Seq::ZERO && !self.is_deleted()
     }
 
-    /// Returns whether the entity does not exist and has no work left.
+    /// Returns whether the entity does not exist and has no work left, so that leaving memory loses
+    /// nothing. Only memory has the request ids of later commands with side effects.
     pub(crate) fn may_retire(&self) -> bool {
-        !self.exists() && self.meta.due().is_none() && !self.is_held()
+        !self.exists()
+            && self.meta.due().is_none()
+            && !self.is_held()
+            && !self.has_waiting_commands()
+            && !self.pipeline.has_actions()
     }
 
     /// Returns whether this is the outcome of a delivery that has no handler to go to, because the
@@ -91,8 +96,7 @@ impl StateMachine {
 
     /// Makes an effect end what a deletion ends in memory.
     fn stop_for_deletion(&self, effect: &mut ErasedEffect) {
-        let cancel = |name: &String| TimerChange::Cancel { name: name.clone() };
-        effect.after.timers = self.timers.iter().map(cancel).collect();
+        effect.after.timers = self.timers.as_ref().map(|it| it.cancellations()).unwrap_or_default();
         // A command that stashes itself would otherwise be handled again and again.
         effect.unstash |= !effect.stash;
         effect.after.retire = !effect.stash;
@@ -103,7 +107,7 @@ impl StateMachine {
         let mut effect = ErasedEffect::default();
         if deleted {
             self.stop_for_deletion(&mut effect);
-            self.timers.clear();
+            self.must_unstash = true;
             effect.after.deleted = true;
         }
         effect

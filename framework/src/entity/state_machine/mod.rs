@@ -13,13 +13,15 @@ mod multi_site;
 pub(crate) mod pipeline;
 mod rollback;
 mod snapshot;
+mod stash;
 #[cfg(test)]
 pub(crate) mod tests;
+pub(crate) mod timers;
 mod transact;
 pub(crate) mod window;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, VecDeque},
     mem,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
@@ -36,6 +38,8 @@ pub(crate) use self::transact::{Offer, Undecided};
 use self::{
     capacity::{BacklogState, Warnings},
     pipeline::{PendingReply, Pipeline, Released, ReplyKind},
+    stash::Stash,
+    timers::Timers,
     transact::TentativeCommand,
     window::{CompletedRequest, DedupWindow, Remembered},
 };
@@ -45,7 +49,7 @@ use crate::{
         backlog::Backlogs,
         context::Context,
         erased::{BoxEntity, BoxState, Events},
-        erased_effect::{BoxEnvelope, Envelope, ErasedEffect, PostCommit, TimerChange, panic_text},
+        erased_effect::{BoxEnvelope, Envelope, ErasedEffect, TimerChange, panic_text},
         error::AskError,
         metadata::Metadata,
         multi_site::stamp::Replica,
@@ -114,7 +118,10 @@ pub(crate) struct StateMachine {
     /// The command tentatively evaluated for a single-shard transaction.
     considering: Option<TentativeCommand>,
     pipeline: Pipeline,
-    stash: VecDeque<BoxEnvelope>,
+    /// Allocated by the first stashed command.
+    stash: Option<Box<Stash>>,
+    /// Whether a transaction has deleted the entity, so that the stashed commands are handled next.
+    must_unstash: bool,
     /// The sequence number of the newest snapshot taken or loaded.
     snapshot_at: Seq,
     /// No event in the state has a later timestamp.
@@ -124,8 +131,8 @@ pub(crate) struct StateMachine {
     /// Whether the entity requested a snapshot during that save or during replay. It is taken
     /// afterwards.
     snapshot_deferred: bool,
-    /// The timers that will exist once everything is committed.
-    timers: BTreeSet<String>,
+    /// Allocated by the first change to a timer.
+    pub(crate) timers: Option<Box<Timers>>,
     /// The journal's current backpressure, if any.
     shortage: Option<Box<Backpressure>>,
     /// Whether the journal's lease has run out, so that lease reads need a confirmation too.
@@ -192,12 +199,13 @@ impl StateMachine {
             meta,
             considering: None,
             pipeline: Pipeline::new(),
-            stash: VecDeque::new(),
+            stash: None,
+            must_unstash: false,
             snapshot_at: seq,
             latest_time: Timestamp::default(),
             saving: false,
             snapshot_deferred: false,
-            timers: BTreeSet::new(),
+            timers: None,
             shortage: None,
             lacks_lease: false,
             backlog: BacklogState::default(),
@@ -268,9 +276,21 @@ impl StateMachine {
         self.pipeline.has_capacity(settings.max_in_flight, settings.max_in_flight_bytes)
     }
 
-    /// Returns whether no command is awaiting a commit, is stashed, or holds a transaction lock.
+    /// Returns whether a command that passivates the entity is awaiting its commit.
+    pub(crate) fn is_passivating(&self) -> bool {
+        self.pipeline.has_passivation()
+    }
+
+    /// Returns whether no command is awaiting a commit, a timer or an unstashing, or holds a
+    /// transaction lock.
     pub(crate) fn is_idle(&self) -> bool {
-        self.pipeline.is_empty() && self.stash.is_empty() && !self.is_held()
+        self.pipeline.is_empty() && !self.has_waiting_commands() && !self.is_held()
+    }
+
+    /// Returns whether there are stashed commands or timers.
+    fn has_waiting_commands(&self) -> bool {
+        self.stash.as_ref().is_some_and(|stash| !stash.is_empty())
+            || self.timers.as_ref().is_some_and(|timers| !timers.is_empty())
     }
 
     /// Returns whether a snapshot is being saved, or is due after that.
@@ -297,23 +317,19 @@ impl StateMachine {
     }
 
     pub(crate) fn take_stash(&mut self) -> VecDeque<BoxEnvelope> {
-        mem::take(&mut self.stash)
+        self.stash.take().map(|stash| stash.into_commands()).unwrap_or_default()
+    }
+
+    /// Returns the commands that a transaction has unstashed, which must be handled next.
+    pub(crate) fn take_unstashed(&mut self) -> VecDeque<BoxEnvelope> {
+        if mem::take(&mut self.must_unstash) { self.take_stash() } else { VecDeque::new() }
     }
 
     /// Removes and returns the expired stashed commands. They would otherwise keep the entity in
     /// memory and take stash capacity from live commands.
     pub(crate) fn take_expired(&mut self, now: Instant) -> Vec<BoxEnvelope> {
-        let expired = |stashed: &BoxEnvelope| stashed.options().is_expired(now);
-        if !self.stash.iter().any(expired) {
-            return Vec::new();
-        }
-        let (expired, left): (Vec<_>, Vec<_>) = self.take_stash().into_iter().partition(expired);
-        self.stash = left.into();
-        expired
-    }
-
-    pub(crate) fn forget_timer(&mut self, name: &str) {
-        self.timers.remove(name);
+        let Some(stash) = &mut self.stash else { return Vec::new() };
+        std::iter::from_fn(|| stash.pop_expired(now)).collect()
     }
 
     pub(crate) fn snapshot_saved(&mut self, saving: bool) {
@@ -402,7 +418,7 @@ impl StateMachine {
         self.unwritten.expire(now, &rules.settings);
         self.meta.expire_replies(now);
         if envelope.is_step() {
-            return (self.step(rules, now, envelope), unstashed);
+            return (self.step(rules, now, envelope), self.take_unstashed());
         }
         if let Some(what) = self.reply_without_handler(rules, now, &mut envelope) {
             return (self.reply(what, envelope), unstashed);
@@ -419,8 +435,8 @@ impl StateMachine {
                 let read = if lease_read { ReplyKind::LeaseRead } else { ReplyKind::Read };
                 let what = draft.as_ref().map_or(read, |(_, bytes)| ReplyKind::Write(*bytes));
                 let mut envelope = Some(envelope);
-                if effect.stash {
-                    self.stash.extend(envelope.take());
+                if let Some(stashed) = envelope.take_if(|_| effect.stash) {
+                    self.stash.get_or_insert_default().push(stashed);
                 }
                 self.hold(what, envelope, effect, snapshot);
                 draft.map_or(Decision::Held, |(draft, _)| Decision::Submit(draft))
@@ -512,7 +528,9 @@ impl StateMachine {
         if !is_accepted {
             self.check_side_effects(rules, &effect.after)?;
         }
-        let timers = self.check_timers(&effect.after, &rules.settings, is_accepted)?;
+        if !effect.after.timers.is_empty() && !is_accepted {
+            self.check_timers(&effect.after.timers, rules.settings.timers)?;
+        }
         // A stashed command has not been executed yet.
         let origin = envelope.options().origin.clone().filter(|_| !effect.stash);
         let kept = self.grant(rules, now, mem::take(&mut effect.requests), is_accepted)?;
@@ -526,7 +544,6 @@ impl StateMachine {
             if !effect.stash && !effect.after.is_empty() {
                 self.remember_unwritten(rules, now, envelope)?;
             }
-            self.timers = timers.unwrap_or_else(|| mem::take(&mut self.timers));
             return Ok(Outcome { draft: None, effect, snapshot: None });
         }
         if !effect.stash && self.context.request_id.is_some() {
@@ -568,7 +585,6 @@ impl StateMachine {
         if is_marked {
             snapshot = self.snapshot_after_marker(rules, &mut effect).or(snapshot);
         }
-        self.timers = timers.unwrap_or_else(|| mem::take(&mut self.timers));
         let due = self.meta.due();
         let early = envelope.options().ack == Ack::Leader;
         let draft =
@@ -687,28 +703,12 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Returns the resulting set of timers if the command changes it. Rejects a caller's command if
-    /// there would be too many.
-    fn check_timers(
-        &self,
-        after: &PostCommit,
-        settings: &EntitySettings,
-        is_accepted: bool,
-    ) -> Result<Option<BTreeSet<String>>, Halt> {
-        if after.timers.is_empty() {
-            return Ok(None);
+    /// Rejects a caller's command if it would result in too many timers.
+    fn check_timers(&mut self, changes: &[TimerChange], limit: usize) -> Result<(), Halt> {
+        if self.timers.get_or_insert_default().would_exceed(changes, limit) {
+            return Err(self.limit("timers", limit));
         }
-        let mut timers = self.timers.clone();
-        for change in &after.timers {
-            match change {
-                TimerChange::Set { name, .. } => timers.insert(name.clone()),
-                TimerChange::Cancel { name } => timers.remove(name),
-            };
-        }
-        if !is_accepted && timers.len() > settings.timers.max(self.timers.len()) {
-            return Err(self.limit("timers", settings.timers));
-        }
-        Ok(Some(timers))
+        Ok(())
     }
 
     fn limit(&self, what: &'static str, limit: usize) -> Halt {
@@ -723,7 +723,12 @@ impl StateMachine {
         effect: ErasedEffect,
         snapshot: Option<Bytes>,
     ) {
-        let ErasedEffect { after, passivate, .. } = effect;
+        // A stashed command has not completed, and the next incarnation would stash it again.
+        let passivate = effect.passivate && !effect.stash;
+        let after = effect.after;
+        for change in &after.timers {
+            self.timers.get_or_insert_default().decide(change);
+        }
         let until = self.seq();
         let reply = PendingReply { until, what, envelope, after, passivate, snapshot, span: None };
         self.pipeline.push(reply);

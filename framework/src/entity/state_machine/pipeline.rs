@@ -68,6 +68,8 @@ pub(crate) struct Pipeline {
     asked: VecDeque<(u64, u64)>,
     /// Whether some reads are not covered by a requested confirmation.
     confirmation_needed: bool,
+    /// Whether an entry passivates the entity. No command is handled behind it.
+    has_passivation: bool,
 }
 
 impl Pipeline {
@@ -78,6 +80,16 @@ impl Pipeline {
     /// Returns whether no replies are waiting.
     pub(crate) fn is_empty(&self) -> bool {
         self.entries.is_empty()
+    }
+
+    /// Returns whether a waiting command passivates the entity.
+    pub(crate) fn has_passivation(&self) -> bool {
+        self.has_passivation
+    }
+
+    /// Returns whether a waiting command has side effects or changes timers.
+    pub(crate) fn has_actions(&self) -> bool {
+        self.entries.iter().any(|held| !held.after.is_empty())
     }
 
     /// Returns the error that ends this incarnation, if any.
@@ -105,6 +117,7 @@ impl Pipeline {
         }
         self.confirmation_needed |=
             self.confirmed != u64::MAX && matches!(held.what, ReplyKind::Read);
+        self.has_passivation |= held.passivate;
         self.entries.push_back(held);
     }
 
@@ -218,6 +231,7 @@ impl Pipeline {
         }
         let held = self.entries.pop_front()?;
         self.popped += 1;
+        self.has_passivation &= !held.passivate;
         let error = match &held.what {
             ReplyKind::Written(Err(error)) if self.failed.is_none() => {
                 self.failed = Some(error.clone());

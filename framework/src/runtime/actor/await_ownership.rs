@@ -110,7 +110,7 @@ impl Incarnation {
         }
         tracing::debug!(entity = %self.mailbox.id, epoch = epoch.0, "deposed");
         self.end = End::Deposed;
-        self.timers.clear();
+        self.alarm = None;
         self.stop_background_work();
         true
     }

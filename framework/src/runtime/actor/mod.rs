@@ -31,6 +31,7 @@ mod rollback;
 mod running;
 mod snapshot;
 mod stopping;
+mod timers;
 mod txn_lock;
 pub(crate) mod unread;
 pub(crate) mod work;
@@ -42,7 +43,7 @@ use futures_util::future::BoxFuture;
 use ractor::{Actor, ActorCell, ActorId, ActorProcessingErr, ActorRef};
 use tokio::{task::yield_now, time::Instant};
 
-use self::{background::BackgroundWork, post_commit::Timer, txn_lock::DecisionWatcher};
+use self::{background::BackgroundWork, timers::Alarm, txn_lock::DecisionWatcher};
 use crate::{
     entity::{erased_effect::BoxEnvelope, error::AskError, state_machine::StateMachine},
     runtime::{
@@ -62,8 +63,7 @@ struct Incarnation {
     generation: u32,
     /// `None` before recovery and after the incarnation has ended.
     core: Option<Box<StateMachine>>,
-    timers: Vec<Timer>,
-    next_timer: u64,
+    alarm: Option<Box<Alarm>>,
     /// The entity's background work.
     background_work: BackgroundWork,
     end: End,
@@ -82,7 +82,7 @@ struct Incarnation {
 /// Whether an incarnation accepts more commands. If not, it ends once its pipeline is empty.
 enum End {
     No,
-    /// A handler requested passivation.
+    /// A handler requested passivation, or the entity is deleted and has no work left.
     Passivate,
     /// A command failed. The incarnation continues once it has recovered its state again.
     Rollback(String),
@@ -209,8 +209,7 @@ impl Incarnation {
             generation,
             mailbox: mailbox.clone(),
             core: None,
-            timers: Vec::new(),
-            next_timer: 0,
+            alarm: None,
             background_work: BackgroundWork::default(),
             end: End::No,
             ownership_epoch: OwnershipEpoch { epoch: Term(0), permanent: false },
@@ -271,6 +270,7 @@ impl Incarnation {
                 self.mailbox.kind.activated(&self.mailbox, now);
                 self.enter_shard();
                 if self.is_owner() {
+                    self.resume_timers();
                     self.resume_background_work();
                     self.save_snapshot_after_replay();
                 }

@@ -90,7 +90,7 @@ impl Incarnation {
                 Notice::Erased if matches!(self.end, End::Deposed | End::Crash(_)) => {}
                 Notice::Erased => self.end = End::Erased,
                 Notice::Passivate => passivates = true,
-                Notice::Timer(number) => self.timer_fired(number),
+                Notice::Timer => self.fire_timers(),
                 Notice::Saved => self.snapshot_saved(),
             }
         }
@@ -105,7 +105,9 @@ impl Incarnation {
         while let Some(core) = &mut self.core
             && let Some(Released { held, error }) = core.release()
         {
-            let PendingReply { until, envelope, after, passivate, snapshot, .. } = held;
+            let PendingReply { until, envelope, mut after, passivate, snapshot, .. } = held;
+            let passivate = passivate && error.is_none();
+            self.resolve_timers(std::mem::take(&mut after.timers), error.is_none());
             // The state after a rejected batch never existed.
             let snapshot = snapshot.filter(|_| error.is_none());
             match (envelope, error) {

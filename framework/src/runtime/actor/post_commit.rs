@@ -1,4 +1,4 @@
-//! Post-commit work: side effects, timers and snapshots.
+//! Post-commit work: side effects and snapshots.
 //!
 //! Called from [`persisting`](super::persisting). Tasks started here count as the entity's work, so
 //! the entity is not passivated and node shutdown waits for them.
@@ -8,7 +8,6 @@ use std::{
     panic::AssertUnwindSafe,
     pin::pin,
     sync::{Arc, atomic::Ordering::Relaxed},
-    time::Duration,
 };
 
 use bytes::Bytes;
@@ -21,27 +20,18 @@ use super::{End, Incarnation, deletion::Cleanup, unread};
 use crate::{
     entity::{
         context::SideEffectContext,
-        erased_effect::{BoxEnvelope, PostCommit, SideEffect, TimerChange, panic_text},
+        erased_effect::{PostCommit, SideEffect, panic_text},
     },
     runtime::{
-        mailbox::{Mailbox, Notice, RejectedCommand},
+        mailbox::{Mailbox, Notice},
         watchdog::Activity,
     },
     sharding::obsolete::is_obsolete,
-    support::task::{AbortOnDrop, spawn},
+    support::task::spawn,
 };
 
 /// How often the snapshot of a deleted entity is sent. No later snapshot would make up for a loss.
 const DELETED_SHARE_ATTEMPTS: usize = 3;
-
-/// A running timer.
-pub(super) struct Timer {
-    /// Distinguishes the timer from a cancelled one with the same name.
-    number: u64,
-    pub(super) name: String,
-    command: BoxEnvelope,
-    _task: AbortOnDrop,
-}
 
 /// A guard that counts as the entity's work while it lives.
 struct Task(Arc<Mailbox>);
@@ -60,7 +50,7 @@ impl Drop for Task {
 }
 
 impl Incarnation {
-    /// Performs the parts of an effect other than its events and reply.
+    /// Performs the parts of an effect other than its events, timers and reply.
     pub(super) fn after(
         &mut self,
         after: PostCommit,
@@ -72,12 +62,6 @@ impl Incarnation {
         }
         for (span, side) in after.side_effects {
             span.in_scope(|| self.side(side, revision, command));
-        }
-        for change in after.timers {
-            match change {
-                TimerChange::Cancel { name } => self.cancel_timer(&name),
-                TimerChange::Set { name, after, command } => self.set_timer(name, after, command),
-            }
         }
         if after.deleted {
             self.mailbox.kind.shared.observed.deletions.fetch_add(1, Relaxed);
@@ -124,38 +108,6 @@ impl Incarnation {
                 };
                 spawn(Box::pin(work.in_current_span()));
             }
-        }
-    }
-
-    fn cancel_timer(&mut self, name: &str) {
-        self.timers.retain(|timer| timer.name != name);
-    }
-
-    fn set_timer(&mut self, name: String, after: Duration, command: BoxEnvelope) {
-        self.cancel_timer(&name);
-        let (mailbox, generation, number) =
-            (self.mailbox.clone(), self.generation, self.next_timer);
-        self.next_timer += 1;
-        let fire = async move {
-            tokio::time::sleep(after).await;
-            mailbox.notice(generation, Notice::Timer(number));
-        };
-        let task = AbortOnDrop::new(&spawn(Box::pin(fire)));
-        self.timers.push(Timer { number, name, command, _task: task });
-    }
-
-    /// Enqueues a fired timer's command in the mailbox.
-    pub(super) fn timer_fired(&mut self, number: u64) {
-        // The timer may have been cancelled in the meantime.
-        let Some(at) = self.timers.iter().position(|timer| timer.number == number) else { return };
-        let Timer { name, command, .. } = self.timers.remove(at);
-        if let Err(RejectedCommand { error, .. }) =
-            self.mailbox.kind.offer(&self.mailbox.id, command)
-        {
-            tracing::warn!(entity = %self.mailbox.id, name, %error, "a timer's command was rejected");
-        }
-        if let Some(core) = &mut self.core {
-            core.forget_timer(&name);
         }
     }
 

@@ -41,6 +41,7 @@ impl Incarnation {
             match self.mailbox.next(self.admission()) {
                 Work::Notices(notices) => self.resolve(notices),
                 Work::Command(envelope) => {
+                    let Some(envelope) = self.command_of(envelope) else { continue };
                     if envelope.is_use() {
                         self.mailbox.usage.touch(shared.millis(now));
                     }
@@ -142,7 +143,9 @@ impl Incarnation {
         if let (Some(span), Decision::Held | Decision::Submit(_)) = (traced, &decision) {
             core.pipeline().keep_open(span);
         }
-        self.mailbox.put_back(unstashed.into_iter());
+        if !unstashed.is_empty() {
+            self.mailbox.put_back(unstashed.into_iter());
+        }
         let is_step = core.is_held() || self.watch.is_some();
         match decision {
             Decision::Held => {}

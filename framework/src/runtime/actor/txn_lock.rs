@@ -48,6 +48,10 @@ impl Incarnation {
     pub(super) fn admission(&self) -> Admission {
         let settings = self.mailbox.kind.settings();
         match &self.core {
+            // The commands behind a passivation belong to the next incarnation.
+            Some(core) if core.is_passivating() && !planted!(EndDecidedAtCommit) => {
+                Admission::Nothing
+            }
             Some(core) if matches!(self.end, End::No) && !core.has_failed() => {
                 if core.is_held() || !core.has_capacity(settings) {
                     Admission::Steps
@@ -86,6 +90,7 @@ impl Incarnation {
             let reason = "the outcome of a transaction is unknown".to_owned();
             self.end = End::Crash(reason);
         }
+        self.mailbox.put_back(core.take_unstashed().into_iter());
     }
 
     /// Ensures that a task queries the decision if and only if the entity is prepared. If
