@@ -365,7 +365,9 @@ impl Cluster {
 
     pub(crate) fn install_hooks(&self, hooks: Weak<dyn HandoffHooks>) {
         if let Some(hooks) = hooks.upgrade() {
-            hooks.set_mixed(self.shared.state().is_mixed());
+            let state = self.shared.state();
+            hooks.set_mixed(state.is_mixed());
+            hooks.set_level(state.common_level(self.shared.me, self.shared.level()));
         }
         self.shared.hook_registry.take(hooks);
     }

@@ -2,11 +2,7 @@
 //! watcher and the services.
 
 use std::{
-    any::TypeId,
-    collections::HashMap,
-    path::Path,
-    sync::{Arc, atomic::Ordering::Relaxed},
-    time::Duration,
+    any::TypeId, collections::HashMap, future::pending, path::Path, sync::Arc, time::Duration,
 };
 
 use duractor_journal::{
@@ -191,10 +187,35 @@ pub(super) async fn assemble(
         lifecycle,
         events,
     };
+    let started = started.and_then(|()| Running::keep(node.clone()));
     if started.is_err() {
         node.kill().await;
     }
     started.map(|()| node)
+}
+
+/// The root actor's own handle of its node. The node's kinds and services live as long as it runs,
+/// whichever handles the application keeps.
+struct Running(Node);
+
+impl Running {
+    fn keep(node: Node) -> Result<(), NodeError> {
+        let (root, running) = (node.root.clone(), Self(node));
+        let hold = async move {
+            let _running = running;
+            pending::<()>().await;
+        };
+        keep(&root, AbortOnDrop::new(&spawn(Box::pin(hold))))
+    }
+}
+
+impl Drop for Running {
+    /// Frees the entities if the runtime ends without a shutdown, which would have freed them.
+    fn drop(&mut self) {
+        if !self.0.shared.is_closing() {
+            self.0.forget_all();
+        }
+    }
 }
 
 /// Starts the wakeup task of each shard, including the shards that splits will create.
@@ -230,7 +251,6 @@ async fn start_services(
 /// Registers the hooks through which the cluster consults this node's entities before it changes a
 /// group that this node leads.
 fn occupy(cluster: &Cluster, shared: &Arc<NodeContext>, split: SplitRules) {
-    shared.level.store(cluster.state().common_level(), Relaxed);
     cluster.measure(Arc::downgrade(&shared.load));
     let hooks: Arc<dyn HandoffHooks> = Arc::new(Entities::new(shared, split));
     cluster.install_hooks(Arc::downgrade(&hooks));

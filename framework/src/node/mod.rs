@@ -65,8 +65,11 @@ use crate::{
 /// A running node. Cheap to clone; all clones refer to the same node.
 ///
 /// Call [`shutdown`](Node::shutdown) before the process exits, so that accepted commands finish. A
-/// process that dies without it loses nothing that was acknowledged. Dropping a node does not stop
-/// it.
+/// process that dies without it loses nothing that was acknowledged.
+///
+/// Dropping a node does not stop it or any of its features, because other nodes and pending work
+/// may depend on it. An [`EntityRef`] or any other handle keeps working without the `Node`. The
+/// node is freed once it has been shut down or its runtime has ended, and its handles are dropped.
 ///
 /// # Examples
 ///

@@ -284,6 +284,8 @@ pub(crate) struct NodeContext {
     /// The origin for millisecond timestamps, which keeps them small.
     pub(crate) start: Instant,
     pub(crate) clock_watch: ClockWatch,
+    /// Until when a test has paused the periodic checks, by [`millis`](Self::millis).
+    pub(crate) polling_paused_until: AtomicU64,
     pub(crate) shards: OnceLock<PerShard<Shard>>,
     pub(crate) supervisor: OnceLock<ActorRef<Spawn>>,
     /// The channel to the ownership watcher.
@@ -360,6 +362,7 @@ impl NodeContext {
             states,
             start: Instant::now(),
             clock_watch,
+            polling_paused_until: AtomicU64::new(0),
             shards: OnceLock::new(),
             supervisor: OnceLock::new(),
             watcher: OnceLock::new(),
@@ -446,6 +449,12 @@ impl NodeContext {
         now.saturating_duration_since(self.start).as_millis() as u64
     }
 
+    /// Returns for how much longer a test has paused the periodic checks.
+    pub(crate) fn polling_pause(&self) -> Duration {
+        let until = self.polling_paused_until.load(SeqCst);
+        Duration::from_millis(until.saturating_sub(self.millis(Instant::now())))
+    }
+
     /// Checks that the node accepts commands.
     pub(crate) fn check_open(&self) -> Result<(), AskError> {
         self.closed_error().map_or(Ok(()), Err)
@@ -515,6 +524,11 @@ impl NodeContext {
         self.status.closing.get().map(|()| AskError::ShuttingDown)
     }
 
+    /// Returns whether the node has been shut down or killed, or is about to be.
+    pub(crate) fn is_closing(&self) -> bool {
+        self.status.closing.get().is_some()
+    }
+
     /// Stops accepting commands. Returns `false` if the node was already closed.
     pub(crate) fn close(&self) -> bool {
         let first = self.status.closing.set(()).is_ok();
@@ -546,7 +560,7 @@ impl NodeContext {
 
     /// Stops accepting commands because of a permanent `problem`, and notifies the root actor.
     pub(crate) fn stop(&self, problem: &str, cause: &str) {
-        if self.status.closing.get().is_some() {
+        if self.is_closing() {
             // A journal that closes during shutdown has not failed, but no shard can be owned
             // without it.
             return self.release_shards();

@@ -39,8 +39,8 @@ pub(crate) type Starting<'a> = BoxFuture<'a, Result<(), NodeError>>;
 /// A feature of a node, such as locks or projections.
 ///
 /// The value belongs to the `Node`, and may hold its context. Anything that commands and tasks
-/// need belongs in the service's [state](Declarations::state), because they outlive a dropped
-/// `Node`.
+/// need belongs in the service's [state](Declarations::state), because they reach only the
+/// context.
 pub(crate) trait Service: Any + Send + Sync {
     /// Returns the cluster level from which every member can read what the service writes. See
     /// [`NodeContext::check_supported`].

@@ -140,3 +140,19 @@ async fn watch_does_not_start_below_its_level() {
     node.shutdown().await;
     stop_all(clusters).await;
 }
+
+/// Cause: a member counted as level 1 until the leader had recorded its description, even on its
+/// own node. Consequence: in a new cluster, the first deletions and commands of tenants were told
+/// to upgrade a member. Fix: a node knows its own level, and others are described before they join.
+#[tokio::test(start_paused = true)]
+async fn new_cluster_has_its_level_from_the_start() {
+    for size in 1..=3 {
+        let place = Place::new(1);
+        let clusters = place.cluster(size).await;
+        let node = place.entities(&clusters[clusters.len() - 1]).start().await.unwrap();
+        // The mock groups keep a member at level 5.
+        node.check_level(5).unwrap();
+        finish(node).await;
+        stop_all(clusters).await;
+    }
+}

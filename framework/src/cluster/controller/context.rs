@@ -441,12 +441,7 @@ impl ClusterContext {
     pub(crate) fn about(&self) -> MemberReport {
         MemberReport {
             properties: Properties::of(&self.config),
-            // A cluster never asks a database that cannot split shards to do so.
-            level: if self.groups.can_split() || self.storage.is_some() {
-                LEVEL
-            } else {
-                SPLIT_LEVEL - 1
-            },
+            level: self.level(),
             stopping: self.stopping.load(Ordering::Relaxed) || self.cannot_lead(),
             reaches: self.gate.peers(),
             revision: self.state().revision,
@@ -454,6 +449,12 @@ impl ClusterContext {
             probes: true,
             disk_full: self.disk_full_error().is_some(),
         }
+    }
+
+    /// Returns the level that this node supports.
+    pub(crate) fn level(&self) -> u16 {
+        // A cluster never asks a database that cannot split shards to do so.
+        if self.groups.can_split() || self.storage.is_some() { LEVEL } else { SPLIT_LEVEL - 1 }
     }
 
     /// Returns whether shards led by this node would stall because its entities are not running

@@ -191,15 +191,14 @@ impl Decider {
             }
         }
         let member = Member { node, incarnation };
-        self.records.record(&ClusterEvent::Joining { member, address, token, reason }).await?;
-        if let Some(about) = about {
-            // Record the properties before the node gets shards, so that its share is right from
-            // the start.
-            let mut view = self.shared.view();
-            view.about.insert(member, about.clone());
-            if view.level(&self.records.state) >= 2 {
-                self.records.record(&description(member, about)).await?;
-            }
+        let mut events = vec![ClusterEvent::Joining { member, address, token, reason }];
+        // Record the properties at once, so that the node's share of the shards is right from the
+        // start, and so that it does not lower the cluster's level in between.
+        if level.min(self.shared.view().level(&self.records.state)) >= 2 {
+            events.extend(about.map(|about| description(member, about)));
+        }
+        for batch in events.chunks(self.shared.config.log.max_batch_events) {
+            self.records.record_all(batch).await?;
         }
         Ok(self.welcome(member))
     }

@@ -219,7 +219,7 @@ impl ManagerState {
         *lock(&shared.splitting) = self.decider.records.splitting;
         if let HookLookup::HandoffHooks(hooks) = shared.hook_registry.present() {
             hooks.set_mixed(state.is_mixed());
-            hooks.set_level(state.common_level());
+            hooks.set_level(state.common_level(shared.me, shared.level()));
             if self.placed.replace(state.revision) != Some(state.revision) {
                 let members = state.sharing();
                 let replicas = |place: &Place| {

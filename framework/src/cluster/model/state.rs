@@ -215,9 +215,11 @@ impl ClusterState {
         self.cluster_id.is_some() && self.replication == 0
     }
 
-    /// Returns the highest level that every member is recorded to support.
-    pub(crate) fn common_level(&self) -> u16 {
-        self.current().map(|(_, member)| member.level).min().unwrap_or(1)
+    /// Returns the highest level that every member supports. The record of `me` may be missing or
+    /// outdated, so its level is given.
+    pub(crate) fn common_level(&self, me: Member, own: u16) -> u16 {
+        let levels = self.current().map(|(member, it)| if *member == me { own } else { it.level });
+        levels.min().unwrap_or(1)
     }
 
     /// Applies the next event like [`apply`](Self::apply), if it is of level 3 or higher.

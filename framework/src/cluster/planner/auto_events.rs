@@ -17,8 +17,9 @@ pub(crate) fn auto_events(
     view: &View,
     has_mirrors: bool,
 ) -> Vec<ClusterEvent> {
-    let mut events = members(state, view, has_mirrors);
-    events.extend(described(state, view));
+    // A node starts once it has joined, and must know the other members' levels by then.
+    let mut events = described(state, view);
+    events.extend(members(state, view, has_mirrors));
     events.extend(absent(state, view));
     let level = view.level(state);
     events.retain(|event| event.level() <= level);
