@@ -67,6 +67,12 @@ pub fn mute_metrics(node: &crate::Node) {
     node.mute_metrics();
 }
 
+/// Stops a node from looking for idle entities and for steps of the wall clock for this long, so
+/// that a paused clock jumps straight to the next timer or reminder.
+pub fn pause_polling(node: &crate::Node, time: std::time::Duration) {
+    node.pause_polling(time);
+}
+
 /// Returns whether a record is one of the framework's own events.
 #[must_use]
 pub fn is_kept(record: &EventRecord) -> bool {

@@ -1,7 +1,7 @@
 //! Access to a node's parts and lifecycle, for tools that run beside it.
 
 use std::{
-    sync::{Arc, OnceLock, Weak},
+    sync::{Arc, OnceLock, Weak, atomic::Ordering::SeqCst},
     time::Duration,
 };
 
@@ -119,6 +119,11 @@ impl Node {
 
     pub(crate) fn mute_metrics(&self) {
         self.metrics.muted.get_or_init(|| ());
+    }
+
+    pub(crate) fn pause_polling(&self, time: Duration) {
+        let until = self.shared.millis(Instant::now() + time);
+        self.shared.polling_paused_until.store(until, SeqCst);
     }
 
     /// Returns the node's encryption keys, and how many of its files need each of them.

@@ -24,8 +24,7 @@ use crate::{
     support::task::{AbortOnDrop, spawn},
 };
 
-/// The metrics interval. Slightly under a second, because the sweep that triggers publishing can
-/// run a little early.
+/// The metrics interval. Slightly under a second, so that each sweep of an idle node publishes.
 const METRICS_INTERVAL_MS: u64 = 900;
 
 /// The supervisor that spawns the entities' actors, and restarts an entity whose actor fails.
@@ -118,8 +117,14 @@ impl Actor for RootActor {
             // This fails only if the node is already down.
             let _ = watcher.cast(RootMessage::Failed);
         }));
-        myself.send_interval(sweep, || RootMessage::Sweep);
-        Ok(vec![AbortOnDrop::new(&watching)])
+        let shared = self.shared.clone();
+        let sweeping = spawn(Box::pin(async move {
+            loop {
+                tokio::time::sleep(sweep.max(shared.polling_pause())).await;
+                let _ = myself.cast(RootMessage::Sweep);
+            }
+        }));
+        Ok(vec![AbortOnDrop::new(&watching), AbortOnDrop::new(&sweeping)])
     }
 
     async fn handle(

@@ -47,6 +47,8 @@ pub(super) struct Harness<E: EventSourced> {
     pub(super) recover_each_time: bool,
     pub(super) node: Node,
     entity: EntityRef<E>,
+    /// The newest record that the test has given.
+    given: Seq,
     /// The newest record that a step has reported.
     shown: Seq,
     /// The state after the last step, encoded.
@@ -61,6 +63,7 @@ impl<E: EventSourced> Harness<E> {
         kinds: Vec<Register>,
         off: DisabledChecks,
         recover_each_time: bool,
+        given: Seq,
     ) -> Result<Self, String> {
         let (node, entity) = start(&observer, &sim, &kinds).await?;
         let (failures, state) =
@@ -74,6 +77,7 @@ impl<E: EventSourced> Harness<E> {
             recover_each_time,
             node,
             entity,
+            given,
             shown,
             state,
             failures,
@@ -214,7 +218,9 @@ impl<E: EventSourced> Harness<E> {
         // The test notices a missing state when it asks for the state or a reply.
         let Ok(seen) = seen else { return Ok(()) };
         if self.off.is_on(Check::Events) {
-            records.iter().try_for_each(checks::event::<E::Event>)?;
+            records
+                .iter()
+                .try_for_each(|it| checks::event::<E::Event>(it, it.seq <= self.given))?;
         }
         if self.off.is_on(Check::Snapshot) {
             checks::snapshot(seen)?;

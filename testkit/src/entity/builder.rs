@@ -243,8 +243,8 @@ impl<E: EventSourced> EntityTestKitBuilder<E> {
         let sim = SimEnv::new(self.seed);
         let (stores, env) = (Stores::new(), sim.env());
         let observer = Observer { entity: self.entity, id, stores, env, same: self.same };
-        Writer::store(&observer, self.given).await?;
-        Harness::new(observer, sim, self.kinds, self.off, self.recover_each_time).await
+        let given = Writer::store(&observer, self.given).await?;
+        Harness::new(observer, sim, self.kinds, self.off, self.recover_each_time, given).await
     }
 }
 
@@ -266,7 +266,8 @@ struct Writer<'a, E: EventSourced> {
 }
 
 impl<E: EventSourced> Writer<'_, E> {
-    async fn store(to: &Observer<E>, given: Vec<Given>) -> Result<(), String> {
+    /// Returns the sequence number of the last event.
+    async fn store(to: &Observer<E>, given: Vec<Given>) -> Result<Seq, String> {
         let claimed = to.stores.journal.claim(ShardId(0)).await;
         let epoch = claimed.map_err(|error| error.to_string())?;
         let mut writer = Writer { to, epoch, seq: Seq::ZERO };
@@ -279,7 +280,7 @@ impl<E: EventSourced> Writer<'_, E> {
                 }
             }
         }
-        Ok(())
+        Ok(writer.seq)
     }
 
     async fn append(&mut self, events: Vec<NewEvent>) -> Result<(), String> {

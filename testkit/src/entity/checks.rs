@@ -73,8 +73,8 @@ pub(super) fn decode<V: Event>(record: &EventRecord) -> Result<Vec<V>, String> {
     })
 }
 
-/// [`Check::Events`] for one record.
-pub(super) fn event<V: Event>(record: &EventRecord) -> Result<(), String> {
+/// [`Check::Events`] for one record. If the test has given it, it may have a retired name.
+pub(super) fn event<V: Event>(record: &EventRecord, is_given: bool) -> Result<(), String> {
     if is_kept(record) {
         return Ok(());
     }
@@ -82,8 +82,8 @@ pub(super) fn event<V: Event>(record: &EventRecord) -> Result<(), String> {
     let written = &record.event;
     let is_written =
         |schema: Schema| (schema.name, schema.version) == (&*written.name, written.schema_version);
-    let current = V::schemas().iter().copied().any(is_written);
-    if current && !matches!(&events[..], [event] if is_written(event.schema())) {
+    let current = matches!(&events[..], [event] if is_written(event.schema()));
+    if !current && !is_given && V::schemas().iter().copied().any(is_written) {
         return Err(format!(
             "{} has the newest version, but decodes to {} event(s) with a different name or \
              version.\nThe newest version must decode to itself: only older versions go through \

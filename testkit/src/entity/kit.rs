@@ -114,7 +114,9 @@ impl<E: EventSourced> EntityTestKit<E> {
     /// entities are passivated.
     ///
     /// Weeks pass quickly, because the wall clock jumps over long times in which no entity is in
-    /// memory and no reminder or call is due. Tokio's clock does not follow those jumps.
+    /// memory and no reminder or call is due. Tokio's clock does not follow those jumps. While an
+    /// entity stays in memory, both clocks jump to the next timer. An entity that becomes idle then
+    /// may be passivated late, but before this method returns.
     ///
     /// # Panics
     ///

@@ -205,10 +205,10 @@
 //!     assert_eq!(result.state().cents, 300);
 //! }
 //!
-//! fn blocks_after_two_days() {
+//! fn blocks_after_thirty_days() {
 //!     let mut kit = with_money();
-//!     kit.run(BlockAfter { days: 2 });
-//!     let step = kit.advance(Duration::from_secs(2 * 24 * 60 * 60));
+//!     kit.run(BlockAfter { days: 30 });
+//!     let step = kit.advance(Duration::from_secs(30 * 24 * 60 * 60));
 //!     assert_eq!(step.events(), [Moved::Blocked]);
 //!     assert_eq!(kit.run(Withdraw { cents: 1 }).reply(), &Err(Rejected::Blocked));
 //! }
@@ -222,7 +222,7 @@
 //! }
 //! # overdraft_is_rejected();
 //! # retry_takes_effect_once();
-//! # blocks_after_two_days();
+//! # blocks_after_thirty_days();
 //! # event_encoding_is_stable();
 //! ```
 //!

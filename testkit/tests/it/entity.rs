@@ -11,6 +11,8 @@ use tracing_subscriber::filter::LevelFilter;
 use crate::common::*;
 
 #[derive(Event, Debug, PartialEq)]
+#[event(retired(name = "PaidIn", 1 = DepositedV1))]
+#[event(retired(name = "Viewed", 1 = Viewed))]
 enum Moved {
     #[event(version = 2, upcast(1 = DepositedV1))]
     Deposited {
@@ -34,6 +36,16 @@ impl Upcast for DepositedV1 {
     type Next = Moved;
     fn upcast(self) -> impl IntoIterator<Item = Moved> {
         [Moved::Deposited { cents: u64::from(self.euros) * 100 }]
+    }
+}
+
+#[derive(Payload)]
+struct Viewed {}
+
+impl Upcast for Viewed {
+    type Next = Moved;
+    fn upcast(self) -> impl IntoIterator<Item = Moved> {
+        []
     }
 }
 
@@ -224,6 +236,16 @@ fn starts_from_data_of_older_release() {
     assert_eq!(kit.run(Get).reply(), &300);
 }
 
+/// Cause: the last version of a retired name counted as current. Consequence: the kit demanded that
+/// it decode to itself. Fix: that applies only to the events that the entity writes.
+#[test]
+fn starts_from_retired_events() {
+    let builder = EntityTestKit::builder(Account::default()).given_stored("Viewed", 1, vec![]);
+    let mut kit = builder.given_stored("PaidIn", 1, vec![3]).start();
+    assert_eq!(kit.events(), [Moved::Deposited { cents: 300 }]);
+    assert_eq!(kit.run(Get).reply(), &300);
+}
+
 #[test]
 fn event_encoding_is_stable() {
     golden(&[
@@ -231,6 +253,8 @@ fn event_encoding_is_stable() {
         (&[Moved::Deposited { cents: 300 }], "Deposited", 1, "03"),
         (&[Moved::Withdrawn { cents: 1 }], "Withdrawn", 1, "01"),
         (&[Moved::LimitSet { cents: 2 }], "LimitSet", 1, "02"),
+        (&[Moved::Deposited { cents: 300 }], "PaidIn", 1, "03"),
+        (&[], "Viewed", 1, ""),
     ]);
 }
 

@@ -15,6 +15,8 @@ commands! {
     struct Mail(u32) -> ();
     struct Billed -> Vec<u64>;
     struct Nap -> ();
+    /// Sets a timer and a reminder, which both send a bill after this many days.
+    struct Sleep(u32) -> ();
 }
 
 /// The time of a bill.
@@ -28,7 +30,7 @@ impl EventSourced for Subscription {
     const KIND: &'static str = "subscription";
     type State = Vec<u64>;
     type Event = Noted;
-    type Commands = (Wait, Bill, Billed, Nap, Finished<Mail>);
+    type Commands = (Wait, Bill, Billed, Nap, Sleep, Finished<Mail>);
 
     fn apply(times: &mut Vec<u64>, Noted(time): &Noted) {
         times.push(*time);
@@ -44,6 +46,9 @@ fn wait(left: u32) -> Effect<Subscription, ()> {
 
 handler!(Subscription, Wait, |_, Wait(left), _| wait(left));
 handler!(Subscription, Nap, |_, _, _| Effect::reply(()).timer("nap", DAY / 12, Bill(0)));
+handler!(Subscription, Sleep, |_, Sleep(days), _| {
+    Effect::reply(()).timer("nap", days * DAY, Bill(0)).remind_after("bill", days * DAY, Bill(0))
+});
 handler!(Subscription, Finished<Mail>, |_, sent, _| wait(sent.input.0));
 handler!(Subscription, Billed, |times, _, _| Effect::reply(times.clone()));
 handler!(Subscription, Bill, |_, Bill(left), cx| {
@@ -72,6 +77,34 @@ fn kit_skips_a_year_and_fires_reminders_and_timers_on_time() {
     let expected = Vec::from_iter([DAY.as_secs() / 12].into_iter().chain(bills));
     assert_eq!(since(began, &times, secs(1)), expected);
     assert_eq!(kit.now().since(began).as_secs(), 365 * DAY.as_secs());
+}
+
+/// Cause: the node polled every second while a timer kept its entity in memory. Consequence: each
+/// day took seconds. Fix: the kit pauses the polling.
+#[test]
+fn kit_jumps_to_a_timer() {
+    let wakeups = |days: u32| {
+        let kit = EntityTestKit::builder(Subscription).activity(ActivitySettings::default(), mail);
+        let mut kit = kit.start();
+        let began = kit.now();
+        kit.run(Sleep(days));
+        let step = kit.advance(days * DAY + DAY / 24);
+        assert_eq!(since(began, step.state(), secs(1)), [(days * DAY).as_secs(); 2]);
+        assert!(!step.is_active());
+        kit.block_on(async { tokio::runtime::Handle::current().metrics().worker_park_count(0) })
+    };
+    let (few, many) = (wakeups(3), wakeups(30));
+    assert!(many <= 2 * few && few < 10_000, "{few}, {many}");
+}
+
+/// Cause: the only member counted as level 1 until it had recorded its own description.
+/// Consequence: a tenant's first commands were told to upgrade it. Fix: a node knows its own level.
+#[test]
+fn single_node_serves_a_tenant_at_once() {
+    passes(sim().nodes(1), 1, async |world: World| {
+        let tenant = world.node(1).unwrap().tenant(Tenant::new("acme").unwrap());
+        tenant.entity::<Subscription>("ann").unwrap().ask(Wait(1)).await.unwrap();
+    });
 }
 
 fn sim() -> Sim {
