@@ -278,9 +278,13 @@ macro_rules! parts {
         /// Sets an in-memory timer, which sends a command to this entity after a delay measured
         /// from the commit. Replaces any timer with the same name.
         ///
-        /// Timers are lost when the entity or the node restarts, or when the entity is passivated.
-        /// An entity with timers does not count as idle. To restore timers, set them again from the
-        /// state, for example in the handler of a command that is sent at startup.
+        /// Timers fire in the order in which they are due, and then in the order in which they were
+        /// set. An entity with timers does not count as idle.
+        ///
+        /// [`passivate`](Self::passivate) and [`delete`](Self::delete) cancel all timers. They are
+        /// also lost if a write of the entity fails, its node stops or its shard moves. To
+        /// restore timers, set them again from the state, for example in the handler of a command
+        /// that is sent at startup.
         pub fn timer<C>(mut self, name: impl Into<String>, after: Duration, command: C) -> Self
         where
             E: Handle<C>,
@@ -292,8 +296,11 @@ macro_rules! parts {
             self
         }
 
-        /// Cancels a timer once the events are committed. A command that the timer has already sent
-        /// is still handled.
+        /// Cancels a timer.
+        ///
+        /// The command of a timer that is cancelled or replaced is never handled after this one,
+        /// even if it is already due. A command that its handler has stashed is no longer a
+        /// timer's, and stays in the stash.
         pub fn cancel_timer(mut self, name: impl Into<String>) -> Self {
             self.effect.after.timers.push(TimerChange::Cancel { name: name.into() });
             self
@@ -312,7 +319,8 @@ macro_rules! parts {
         /// listing](crate::Node::keys). Its reminders and timers are cancelled, including those of
         /// this effect, and [projections](crate::Projection::deleted) are notified. Its deliveries
         /// and calls are still made, but their outcomes are dropped. Duplicate requests and
-        /// deliveries are still recognized.
+        /// deliveries are still recognized. The stashed commands are handled next, unless this
+        /// command stashes itself, and the timers of those and of later commands fire as usual.
         ///
         /// A later event or reminder creates the entity again, with continuing sequence numbers.
         /// Deleting an entity that does not exist writes nothing. A transaction may delete
@@ -325,8 +333,14 @@ macro_rules! parts {
             self
         }
 
-        /// Passivates the entity once this command completes. Any queued commands are handled by
-        /// the next incarnation, which recovers immediately.
+        /// Passivates the entity once this command completes, which it does not while it stashes
+        /// itself.
+        ///
+        /// All timers are cancelled, including those of this effect and those that are already due.
+        /// Use a [reminder](Self::remind_after) for a command that must arrive after a passivation.
+        ///
+        /// Later commands wait for the next incarnation, which recovers immediately if there are
+        /// any. It handles the stashed commands again, in their order, and then the queued ones.
         pub fn passivate(mut self) -> Self {
             self.effect.passivate = true;
             self

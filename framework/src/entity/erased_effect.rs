@@ -168,6 +168,11 @@ pub(crate) trait Envelope: Send {
         None
     }
 
+    /// Returns the timer whose place in the mailbox it holds, if it is not a command itself.
+    fn fired_timer(&self) -> Option<TimerId> {
+        None
+    }
+
     /// Runs the handler. May panic, because the handler is user code.
     fn handle(
         &mut self,
@@ -294,6 +299,14 @@ pub(crate) enum SideEffect {
 pub(crate) enum TimerChange {
     Set { name: String, after: Duration, command: BoxEnvelope },
     Cancel { name: String },
+}
+
+/// The identity of a started timer. Timers fire in the order of their ids.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct TimerId {
+    pub(crate) due: Instant,
+    /// Counts the entity's timers from 1.
+    pub(crate) number: u64,
 }
 
 /// Extracts the message from a panic payload.

@@ -108,5 +108,7 @@ duractor_journal::planted_bugs! {
         TellOvertakes,
         /// A command that panics restarts its entity after a delay that grows with each panic.
         PoisonDelaysOthers,
+        /// The commands behind a passivation run in the incarnation that ends at its commit.
+        EndDecidedAtCommit,
     }
 }

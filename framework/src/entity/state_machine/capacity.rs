@@ -45,8 +45,7 @@ impl StateMachine {
         // Stashed commands count against the mailbox, and the command that unstashes them must
         // still fit.
         let limit = rules.settings.stash.min(rules.settings.mailbox.saturating_sub(1));
-        let from_callers = || self.stash.iter().filter(|it| !it.is_accepted_work()).count();
-        if self.stash.len() >= limit && from_callers() >= limit {
+        if self.stash.as_ref().map_or(0, |stash| stash.from_callers) >= limit {
             return Err(self.limit("stashed commands", limit));
         }
         Ok(())

@@ -20,7 +20,7 @@ pub(super) type Written = (Reserved, NewEvent);
 impl StateMachine {
     /// Returns whether a command from this origin is stashed.
     pub(crate) fn is_stashed(&self, origin: &Origin) -> bool {
-        self.stash.iter().any(|stashed| stashed.options().origin.as_deref() == Some(origin))
+        self.stash.as_ref().is_some_and(|stash| stash.contains(origin))
     }
 
     /// Replies to a delivery or reminder that was already executed or cannot be executed.
@@ -30,7 +30,7 @@ impl StateMachine {
         // The sender retried while the first attempt is stashed, and that attempt suffices.
         if self.is_stashed(origin) {
             let entity = self.context.entity.clone();
-            let waiting = self.stash.len();
+            let waiting = self.stash.as_ref().map_or(0, |stash| stash.len());
             envelope.reject(AskError::Busy { entity, waiting });
             return Some(ReplyKind::Read);
         }

@@ -1,6 +1,6 @@
 //! The state machine's part in undoing a command that failed.
 
-use std::{collections::BTreeSet, mem};
+use std::mem;
 
 use super::{StateMachine, pipeline::ReplyKind};
 use crate::entity::{erased_effect::BoxEnvelope, error::AskError};
@@ -19,11 +19,11 @@ impl StateMachine {
     }
 
     /// Takes over what exists only in memory from the state machine that this one replaces.
-    /// `timers` are those that are running.
-    pub(crate) fn succeed(&mut self, failed: &mut Self, timers: BTreeSet<String>) {
+    pub(crate) fn succeed(&mut self, failed: &mut Self) {
         mem::swap(&mut self.stash, &mut failed.stash);
         mem::swap(&mut self.unwritten, &mut failed.unwritten);
         mem::swap(&mut self.backlog, &mut failed.backlog);
-        (self.saving, self.timers) = (failed.saving, timers);
+        mem::swap(&mut self.timers, &mut failed.timers);
+        self.saving = failed.saving;
     }
 }

@@ -40,7 +40,7 @@ pub(crate) enum Stop {
 }
 
 /// A failed attempt that is followed by another. This type is stored.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct FailedAttempt {
     /// The call's revision when the attempt began.
     pub(crate) revision: u64,

@@ -58,7 +58,7 @@ pub(crate) enum When {
 }
 
 /// The source of a command that was not sent by a caller.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Origin {
     /// A delivery from another entity.
     Delivery { from: EntityId, number: u64, since: Timestamp, wants_reply: bool },

@@ -64,7 +64,7 @@ impl Incarnation {
             // These commands may have been stashed because of the rejected events.
             self.mailbox.put_back(failed.take_stash().into_iter());
         }
-        core.succeed(failed, self.timers.iter().map(|timer| timer.name.clone()).collect());
+        core.succeed(failed);
         if !self.ownership_epoch.permanent {
             core.pipeline().confirm_reads();
         }

@@ -59,6 +59,7 @@ impl Incarnation {
             !matches!(end, End::No) || (self.mailbox.is_suspending() && !core.is_held());
         if is_ending && !matches!(end, End::Rollback(_)) {
             self.mailbox.put_back(core.take_stash().into_iter());
+            self.end_timers(matches!(end, End::No));
         }
         match end {
             End::No if is_ending => {
@@ -101,7 +102,7 @@ impl Incarnation {
             End::Crash(reason) => {
                 self.wake_if_work_pending();
                 self.core = None;
-                self.timers.clear();
+                self.alarm = None;
                 self.background_work.clear();
                 self.watch = None;
                 return Err(reason.into());
@@ -161,9 +162,7 @@ impl Incarnation {
 
     /// Like `is_idle`, but ignores background work.
     fn is_idle_except_background(&self) -> bool {
-        matches!(self.end, End::No)
-            && self.timers.is_empty()
-            && self.core.as_ref().is_some_and(|core| core.is_idle())
+        matches!(self.end, End::No) && self.core.as_ref().is_some_and(|core| core.is_idle())
     }
 
     /// Stops the incarnation once its queue is empty, because the node accepts no more commands.
@@ -185,7 +184,7 @@ impl Incarnation {
     /// Ends the incarnation, to which the mailbox no longer belongs.
     fn leave(&mut self) {
         self.core = None;
-        self.timers.clear();
+        self.alarm = None;
         self.background_work.clear();
         self.watch = None;
         self.leave_shard();

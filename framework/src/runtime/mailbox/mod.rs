@@ -19,6 +19,7 @@ mod hibernation;
 mod suspension;
 #[cfg(test)]
 mod tests;
+mod timers;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -42,6 +43,7 @@ use self::{failures::FailedDelivery, hibernation::SpareActors};
 pub(crate) use self::{
     hibernation::{Resident, Seat, Turn},
     suspension::Suspension,
+    timers::SuspendedTimers,
 };
 use crate::{
     entity::{
@@ -108,8 +110,8 @@ pub(crate) enum Notice {
     Erased,
     /// The entity should passivate if it is idle.
     Passivate,
-    /// The timer with this number is due.
-    Timer(u64),
+    /// A timer may be due.
+    Timer,
     /// Saving the snapshot has succeeded or failed.
     Saved,
 }
@@ -207,6 +209,8 @@ struct Inner {
     failed: BTreeMap<EntityId, FailedDelivery>,
     /// Set while a [`Suspension`] exists, and notified once it is in effect.
     suspension: Option<Arc<Notify>>,
+    /// The timers that wait for the incarnation after a suspension.
+    timers: Option<Box<SuspendedTimers>>,
     /// A hibernated incarnation, until an actor takes it.
     hibernated: Option<Box<dyn Resident>>,
 }

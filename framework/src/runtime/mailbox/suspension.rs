@@ -20,7 +20,7 @@ pub(crate) struct Suspension(Arc<Mailbox>);
 
 impl EntityRegistry {
     /// Waits until the entity has finished the commands in flight and has left memory. Its timers
-    /// are lost, and a quarantine is cleared. An entity that a transaction has locked is suspended
+    /// are kept, and a quarantine is cleared. An entity that a transaction has locked is suspended
     /// only after the decision, so the caller needs a time limit.
     pub(crate) async fn suspend(self: &Arc<Self>, id: &EntityId) -> Suspension {
         let suspended = Arc::new(Notify::new());

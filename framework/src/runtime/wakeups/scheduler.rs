@@ -136,11 +136,13 @@ impl WakeupQueue {
         self.recheck(id, now + wait);
     }
 
-    /// Returns how long to wait before checking again, or `None` to wait for a change.
-    pub(super) fn wait(&self, wall: Timestamp, now: u64) -> Option<Duration> {
+    /// Returns how long to wait before checking again, or `None` to wait for a change. The wall
+    /// clock is known not to jump during `pause`.
+    pub(super) fn wait(&self, wall: Timestamp, now: u64, pause: Duration) -> Option<Duration> {
         let recheck =
             self.recheck.first().map(|(at, _)| Duration::from_millis(at.saturating_sub(now)));
-        let due = self.due.first().map(|(due, _)| due.since(wall).min(CLOCK_POLL_INTERVAL));
+        let due =
+            self.due.first().map(|(due, _)| due.since(wall).min(CLOCK_POLL_INTERVAL.max(pause)));
         [recheck, due].into_iter().flatten().min()
     }
 
@@ -171,7 +173,7 @@ mod tests {
         book.enter(&id("a"), Timestamp(50));
         book.enter(&id("b"), Timestamp(70));
         book.enter(&id("a"), Timestamp(60));
-        assert_eq!(book.wait(Timestamp(40), 0), Some(Duration::from_millis(10)));
+        assert_eq!(book.wait(Timestamp(40), 0, Duration::ZERO), Some(Duration::from_millis(10)));
         assert_eq!(book.take(Timestamp(49), 0, 9), []);
         assert_eq!(book.take(Timestamp(50), 0, 9), [id("a")]);
         assert_eq!(book.take(Timestamp(50), 0, 9), []);
@@ -182,7 +184,7 @@ mod tests {
             "at most `max` entities are returned"
         );
         assert_eq!(book.take(Timestamp(90), 0, 1), [id("a")]);
-        assert_eq!(book.wait(Timestamp(90), 0), None);
+        assert_eq!(book.wait(Timestamp(90), 0, Duration::ZERO), None);
     }
 
     #[test]
@@ -194,14 +196,14 @@ mod tests {
         for _ in 0..12 {
             assert_eq!(book.take(Timestamp(1), now, 9), [id("a")]);
             book.woken(&id("a"), false, now);
-            let wait = book.wait(Timestamp(1), now).unwrap().as_millis() as u64;
+            let wait = book.wait(Timestamp(1), now, Duration::ZERO).unwrap().as_millis() as u64;
             waits.push(wait);
             now += wait;
         }
         assert_eq!((waits[0], waits[1], waits[11]), (200, 400, RETRY_MAX));
         book.remove(&id("a"));
         book.woken(&id("a"), false, now);
-        assert!(book.plans.is_empty() && book.wait(Timestamp(1), now).is_none());
+        assert!(book.plans.is_empty() && book.wait(Timestamp(1), now, Duration::ZERO).is_none());
     }
 
     /// Cause: a woken entity was rechecked after 30 s, regardless of what it reported when it was
@@ -249,6 +251,6 @@ mod tests {
     fn wall_clock_is_polled_regularly() {
         let mut book = WakeupQueue::default();
         book.enter(&id("a"), Timestamp(3_600_000));
-        assert_eq!(book.wait(Timestamp(0), 0), Some(CLOCK_POLL_INTERVAL));
+        assert_eq!(book.wait(Timestamp(0), 0, Duration::ZERO), Some(CLOCK_POLL_INTERVAL));
     }
 }

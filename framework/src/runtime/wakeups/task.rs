@@ -150,7 +150,7 @@ async fn wake(shared: &NodeContext, wakeups: &Wakeups, of: &ShardWakeups, mut st
             if let Some(step) = step {
                 book.clock_went_back(step, now);
             }
-            (book.take(wall, now, capacity), book.wait(wall, now))
+            (book.take(wall, now, capacity), book.wait(wall, now, shared.polling_pause()))
         };
         waking.extend(due.into_iter().map(|id| {
             let woken = start(wakeups, &id);
