@@ -18,7 +18,10 @@ use crate::{
     runtime::entity_ref::{Ask, EntityRef},
     services::{
         batch::AskBatch,
-        coordination::{Barrier, CoordinationError, Lock, Semaphore, Session, SessionOptions},
+        coordination::{
+            Barrier, CoordinationError, CoordinationService, Lock, Semaphore, Session,
+            SessionOptions,
+        },
         erasure::{self, EraseError, TenantErasure},
         export::{Import, ImportError, ImportReport, Selection},
         query::{events::Events, selection::EventQuery},
@@ -125,16 +128,24 @@ impl TenantNode {
     /// [`Node::open_session`].
     #[must_use]
     pub fn open_session(&self, options: SessionOptions) -> Session {
-        self.node.open_session(options).in_tenant(&self.tenant)
+        self.node.open_session(options.in_tenant(&self.tenant))
     }
 
-    /// Returns the tenant's lock with this name, like [`Node::lock`].
+    /// Returns the node's own session for this tenant.
+    fn session(&self) -> Session {
+        let CoordinationService { sessions, options, .. } = self.node.services.get();
+        let options = options.clone().in_tenant(&self.tenant);
+        sessions.own_in_tenant(&self.node.shared, &self.node.kinds, options)
+    }
+
+    /// Returns the tenant's lock with this name, like [`Node::lock`]. The node has a separate
+    /// session for each tenant, so no tenant can use up the limits of another.
     ///
     /// # Errors
     ///
     /// The same as for [`Session::lock`].
     pub fn lock(&self, name: &str) -> Result<Lock, CoordinationError> {
-        self.node.session().in_tenant(&self.tenant).lock(name)
+        self.session().lock(name)
     }
 
     /// Returns the tenant's semaphore with this name, like [`Node::semaphore`].
@@ -143,7 +154,7 @@ impl TenantNode {
     ///
     /// The same as for [`Session::semaphore`].
     pub fn semaphore(&self, name: &str, permits: u32) -> Result<Semaphore, CoordinationError> {
-        self.node.session().in_tenant(&self.tenant).semaphore(name, permits)
+        self.session().semaphore(name, permits)
     }
 
     /// Returns the tenant's barrier with this name, like [`Node::barrier`].
@@ -152,7 +163,7 @@ impl TenantNode {
     ///
     /// The same as for [`Session::barrier`].
     pub fn barrier(&self, name: &str, parties: u32) -> Result<Barrier, CoordinationError> {
-        self.node.session().in_tenant(&self.tenant).barrier(name, parties)
+        self.session().barrier(name, parties)
     }
 
     /// Exports the tenant's events, like [`Node::export`]. This replaces the selection's tenant.

@@ -4,9 +4,13 @@
 //! stays open for all of its parties across shard moves and crashes. Waiting is not stored: an
 //! arrived party polls until it learns the outcome of its generation.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    mem,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
-use duractor_journal::{ShardId, wait::Boxed};
+use duractor_journal::{CommitStatus, Seq, ShardId, wait::Boxed};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -15,20 +19,25 @@ use super::{
     ids::Ticket,
     lease::{LeaseTable, TicketStatus},
     lease_manager::LeaseManager,
+    outcomes::Outcomes,
     permits::ticket,
+    roster::{Roster, is_snapshot_due},
     session::{ATTEMPT_TIMEOUT, RETRY_DELAY, Session},
     wanted::{ReleaseFn, TicketGuard},
 };
 use crate::{
     AskError, Command, Context, Effect, EntitySettings, Event, EventSourced, Handle, Persist,
-    runtime::entity_ref::EntityRef, support::task::deadline,
+    runtime::entity_ref::EntityRef,
+    support::{locks::lock, task::deadline},
 };
 
 /// The maximum number of parties of a barrier.
 pub const MAX_PARTIES: u32 = 1_000;
-/// The number of past generations whose outcomes are kept for parties that have not yet learned
-/// them.
-const RETAINED_GENERATIONS: usize = 64;
+/// The number of recent generations whose outcomes are kept even for parties that have lost their
+/// lease.
+const RETAINED_GENERATIONS: u32 = 64;
+/// The limit on the parties of those generations.
+const RETAINED_PARTIES: u32 = 2 * MAX_PARTIES;
 /// The time limit for one request. A party that waits longer repeats the request. The limit is
 /// short because a request or its reply can be lost silently.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -44,35 +53,29 @@ pub(crate) struct Barriers {
 }
 
 /// The state of a barrier.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Gathering {
     /// The current generation, starting at 0.
     generation: u64,
     /// The number of parties required, or 0 before the first arrival.
     parties: u32,
     /// The arrived parties, each with its lease duration in milliseconds.
-    arrived: BTreeMap<Ticket, u64>,
-    /// For each earlier generation, its parties and whether it opened.
-    past: BTreeMap<u64, (Vec<Ticket>, bool)>,
+    arrived: Roster<u64>,
+    /// The outcomes of earlier generations.
+    past: Mutex<Outcomes>,
 }
 
 impl Gathering {
     /// Returns the outcome of a party's generation, or `None` if that generation is still waiting
     /// or the party is unknown.
     fn outcome(&self, party: Ticket) -> Option<Outcome> {
-        let of = |(generation, (parties, opened)): (&u64, &(Vec<Ticket>, bool))| {
-            let outcome = if *opened { Outcome::Opened } else { Outcome::Broken };
-            parties.contains(&party).then(|| outcome(*generation))
-        };
-        self.past.iter().rev().find_map(of)
+        let (generation, opened) = lock(&self.past).of(party)?;
+        Some(if opened { Outcome::Opened(generation) } else { Outcome::Broken(generation) })
     }
 
     fn close(&mut self, opened: bool) {
-        let parties = std::mem::take(&mut self.arrived).into_keys().collect();
-        self.past.insert(self.generation, (parties, opened));
-        while self.past.len() > RETAINED_GENERATIONS {
-            self.past.pop_first();
-        }
+        let arrived = mem::take(&mut self.arrived);
+        lock(&self.past).add(self.generation, arrived.entries(), opened);
         self.generation += 1;
         self.parties = 0;
     }
@@ -160,7 +163,6 @@ impl EventSourced for Barriers {
 
     fn settings(&self) -> EntitySettings {
         EntitySettings::default()
-            .snapshot_every(200)
             .keep_snapshots(2)
             .delete_events(true)
             // Duplicates are recognized by their ticket.
@@ -169,18 +171,28 @@ impl EventSourced for Barriers {
             .mailbox(4 * MAX_PARTIES as usize)
             .idle_timeout(Duration::from_secs(30))
     }
+
+    fn wants_snapshot(&self, gathering: &Gathering, _: &Gathered, revision: Seq) -> bool {
+        is_snapshot_due(gathering.arrived.entries().len() + lock(&gathering.past).len(), revision)
+    }
 }
 
 impl Barriers {
     /// Returns whether any arrived party has died.
     fn has_dead(&self, gathering: &Gathering, cx: &Context) -> bool {
         let dead = |table: &mut LeaseTable, now| {
-            let lives = |(party, ttl_ms): (&Ticket, &u64)| {
-                table.holds(now, *party, Duration::from_millis(*ttl_ms))
-            };
-            !gathering.arrived.iter().all(lives)
+            !gathering.arrived.check(table, now, |ms| Duration::from_millis(*ms)).dead.is_empty()
         };
         self.lease_manager.with(cx.id(), dead).unwrap_or(false)
+    }
+
+    /// Removes some of the outcomes that no party needs any more.
+    fn prune(&self, gathering: &Gathering, parties: u32, cx: &Context) {
+        let retained = (RETAINED_PARTIES / parties.max(1)).min(RETAINED_GENERATIONS);
+        let before = gathering.generation.saturating_sub(retained.into());
+        self.lease_manager.with(cx.id(), |table, now| {
+            lock(&gathering.past).prune(before, |party, ttl| table.holds(now, party, ttl));
+        });
     }
 }
 
@@ -191,7 +203,7 @@ impl Handle<Arrive> for Barriers {
         if let Some(outcome) = gathering.outcome(me) {
             return Effect::reply(outcome);
         }
-        if gathering.arrived.contains_key(&me) && !planted!(PartyCountedTwice) {
+        if gathering.arrived.entries().contains_key(&me) && !planted!(PartyCountedTwice) {
             return Effect::reply(Outcome::Waits);
         }
         let status = self.lease_manager.with(cx.id(), |table, now| table.ticket_status(now, me));
@@ -204,13 +216,14 @@ impl Handle<Arrive> for Barriers {
         // A dead party breaks its generation, and this arrival starts the next one.
         let broken = self.has_dead(gathering, cx);
         let mut events = Vec::new();
-        let mut before = gathering.arrived.len();
+        let mut before = gathering.arrived.entries().len();
         if broken {
             events.push(Gathered::Broken {});
             before = 0;
         } else if before > 0 && gathering.parties != parties {
             return Effect::reply(Outcome::OtherSize(gathering.parties));
         }
+        self.prune(gathering, parties, cx);
         let generation = gathering.generation + u64::from(broken);
         events.push(Gathered::Arrived { session, era, number, parties, ttl_ms });
         let opened = before + 1 >= parties as usize;
@@ -227,9 +240,12 @@ impl Handle<Arrive> for Barriers {
 impl Handle<Leave> for Barriers {
     fn handle(&self, gathering: &Gathering, leave: Leave, cx: &Context) -> Effect<Self, bool> {
         let me = ticket(leave.session, leave.era, leave.number);
-        self.lease_manager.with(cx.id(), |table, _| table.give_up(cx.id(), me));
-        if gathering.arrived.contains_key(&me) {
+        if gathering.arrived.entries().contains_key(&me) {
             return Self::persist(Gathered::Broken {}).unstash().reply_with(true);
+        }
+        // Reject a delayed arrival. A party that has an outcome keeps its ticket to learn it.
+        if gathering.outcome(me).is_none() {
+            self.lease_manager.with(cx.id(), |table, _| table.give_up(me));
         }
         Effect::reply(false)
     }
@@ -241,7 +257,7 @@ impl Handle<Await> for Barriers {
         if let Some(outcome) = gathering.outcome(me) {
             return Effect::reply(outcome);
         }
-        let Some(ttl_ms) = gathering.arrived.get(&me) else {
+        let Some(ttl_ms) = gathering.arrived.entries().get(&me) else {
             return Effect::reply(Outcome::Unknown);
         };
         let after = (Duration::from_millis(*ttl_ms) / SWEEPS_PER_LEASE).max(MIN_SWEEP_INTERVAL);
@@ -315,8 +331,9 @@ impl Barrier {
     ///   barrier has recorded the timeout, which takes a moment. If all parties have arrived by
     ///   then, this party passes too.
     /// - [`CoordinationError::Broken`] if another party timed out, dropped its future or died.
-    /// - [`AskError::OutcomeUnknown`] if the barrier does not reply for a second or two. This party
-    ///   may still be counted, and the others may pass.
+    /// - [`AskError::OutcomeUnknown`] if the barrier does not reply for a second or two, or if the
+    ///   session has lost its lease and the barrier has no record of this party. The party may have
+    ///   been counted, and the others may pass.
     /// - [`CoordinationError::OtherSize`] if the waiting parties use a different size.
     pub async fn wait(&self, timeout: Duration) -> Result<u64, CoordinationError> {
         self.wait_boxed(timeout).await
@@ -333,86 +350,94 @@ impl Barrier {
         let until = deadline(timeout);
         // Dropping this withdraws the arrival.
         let mut wanted = self.want()?;
+        let mut may_have_arrived = false;
         let arrived = async {
             tokio::select! {
                 biased;
-                result = self.arrive(&mut wanted, until) => result,
+                result = self.arrive(&mut wanted, &mut may_have_arrived, until) => result,
                 error = self.session.inner.closed() => Err(error),
             }
         };
-        match timeout_at(until, arrived).await {
-            // An error at the deadline says nothing about the outcome of earlier requests.
-            Ok(Err(CoordinationError::Ask(_))) if Instant::now() >= until => {}
-            // Nor does the end of the session.
-            Ok(Err(CoordinationError::SessionEnded)) => {}
-            Ok(result) => {
-                if matches!(result, Ok(_) | Err(CoordinationError::Broken { .. })) {
-                    wanted.forget();
-                }
+        let error = match timeout_at(until, arrived).await {
+            Ok(result @ (Ok(_) | Err(CoordinationError::Broken { .. }))) => {
+                wanted.forget();
                 return result;
             }
-            Err(_) => {}
+            Ok(Err(CoordinationError::Ask(_))) if Instant::now() >= until => None,
+            Ok(Err(error)) => Some(error),
+            Err(_) => None,
+        };
+        // An error says nothing about the outcome of earlier requests.
+        let passed = if may_have_arrived { self.withdraw(&wanted).await } else { Ok(None) };
+        let passed = passed.map_err(|error| {
+            let reason = format!("the party stopped waiting without an outcome: {error}");
+            AskError::OutcomeUnknown { shard: self.shard, reason }
+        })?;
+        wanted.forget();
+        if let Some(generation) = passed {
+            return Ok(generation);
         }
-        match self.give_up(wanted).await {
-            Ok(Some(generation)) => Ok(generation),
-            Ok(None) => {
-                self.session.inner.check()?;
-                let name = self.name().to_owned();
-                Err(CoordinationError::Timeout { name, waited: started.elapsed() })
-            }
-            Err(error) => {
-                let reason =
-                    format!("the party stopped waiting, but the barrier did not reply: {error}");
-                Err(AskError::OutcomeUnknown { shard: self.shard, reason }.into())
-            }
-        }
+        self.session.inner.check()?;
+        let name = self.name().to_owned();
+        Err(error.unwrap_or(CoordinationError::Timeout { name, waited: started.elapsed() }))
     }
 
     /// Withdraws the party. Returns the generation if all parties arrived before the withdrawal, or
-    /// an error if the outcome is unknown.
-    async fn give_up(&self, wanted: TicketGuard) -> Result<Option<u64>, AskError> {
-        let party = wanted.ticket;
-        wanted.give_back(ATTEMPT_TIMEOUT).await?;
-        match self.outcome(party, Instant::now() + ATTEMPT_TIMEOUT).await? {
+    /// an error if the outcome is unknown. The ticket stays valid, so that its outcome is kept.
+    async fn withdraw(&self, wanted: &TicketGuard) -> Result<Option<u64>, AskError> {
+        if self.leave()(wanted.release(), ATTEMPT_TIMEOUT).await? {
+            return Ok(None);
+        }
+        let is_leased = || self.session.inner.leased_until(self.shard, wanted.ticket.era).is_some();
+        match self.outcome(wanted.ticket, Instant::now() + ATTEMPT_TIMEOUT).await? {
             Outcome::Opened(generation) => Ok(Some(generation)),
+            Outcome::Unknown if !is_leased() => Err(self.forgotten()),
             _ => Ok(None),
         }
     }
 
+    /// Returns the error for a party that may have arrived, but is unknown to the barrier.
+    fn forgotten(&self) -> AskError {
+        let reason = "the barrier may have forgotten the party's outcome".to_owned();
+        AskError::OutcomeUnknown { shard: self.shard, reason }
+    }
+
+    /// Arrives and waits for the outcome. Once the party may have arrived, it never takes another
+    /// ticket, because it could then be counted twice.
     async fn arrive(
         &self,
         wanted: &mut TicketGuard,
+        may_have_arrived: &mut bool,
         until: Instant,
     ) -> Result<u64, CoordinationError> {
         let inner = &self.session.inner;
         let name = || self.name().to_owned();
         let mut since = None;
-        let mut may_have_arrived = false;
         loop {
-            let leased = inner.leased(self.shard, wanted.ticket.era, since).await?;
-            if !leased {
+            let earlier = *may_have_arrived;
+            let outcome = if inner.leased(self.shard, wanted.ticket.era, since).await? {
+                *may_have_arrived = true;
+                self.ask(wanted, until).await
+            } else if earlier {
+                // The party's generation breaks, unless it opened before the lease was lost.
+                self.outcome(wanted.ticket, until).await
+            } else {
                 inner.check()?;
-            }
-            let outcome = match (leased, may_have_arrived) {
-                // The lease was lost. If the party had arrived, its generation breaks.
-                (false, false) => Ok(Outcome::Unknown),
-                // Alternatively, all parties may have arrived before the lease was lost.
-                (false, true) => self.outcome(wanted.ticket, until).await,
-                (true, _) => self.ask(wanted, until).await,
+                *wanted = self.want()?;
+                continue;
             };
             let outcome = match outcome {
                 Ok(Outcome::Waits) => self.outcome(wanted.ticket, until).await?,
                 Ok(outcome) => outcome,
-                // This future is dropped when the timeout expires.
-                Err(error) if inner.should_retry(&error) => {
-                    may_have_arrived = true;
+                Err(error) => {
+                    *may_have_arrived = earlier || error.commit_status() != CommitStatus::None;
+                    if !inner.should_retry(&error) {
+                        return Err(error.into());
+                    }
+                    // This future is dropped when the timeout expires.
                     sleep(RETRY_DELAY).await;
                     continue;
                 }
-                Err(error) if may_have_arrived => {
-                    return Err(AskError::outcome_unknown(self.shard, error).into());
-                }
-                Err(error) => return Err(error.into()),
             };
             match outcome {
                 Outcome::Opened(generation) => return Ok(generation),
@@ -426,8 +451,7 @@ impl Barrier {
                 Outcome::NoLease => since = Some(inner.force(self.shard)),
                 Outcome::LeaseOver => inner.over(self.shard, wanted.ticket.era),
                 Outcome::Waits | Outcome::GivenUp | Outcome::Unknown => {
-                    *wanted = self.want()?;
-                    (since, may_have_arrived) = (None, false);
+                    return Err(self.forgotten().into());
                 }
             }
             tokio::task::yield_now().await;

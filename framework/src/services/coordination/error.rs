@@ -27,15 +27,16 @@ pub enum CoordinationError {
         /// The maximum number of waiters.
         limit: usize,
     },
-    /// The session has reached its limit of held and pending acquisitions.
-    #[error("the session has reached its limit of {limit} tickets in the shard of {name:?}")]
+    /// The session has reached its limit of held and pending acquisitions, for this name or for all
+    /// names in its shard.
+    #[error("the session has reached its limit of {limit} tickets for {name:?} or its shard")]
     TooManyTickets {
         /// The name of the requested lock, semaphore or barrier.
         name: String,
         /// The maximum number of tickets.
         limit: usize,
     },
-    /// The shard has reached its limit of leases, and this session has none there.
+    /// The shard has reached its limit of leases for this tenant, and this session has none there.
     #[error("the shard has reached its limit of {limit} sessions with leases")]
     TooManySessions {
         /// The maximum number of sessions.

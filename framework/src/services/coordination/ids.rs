@@ -1,9 +1,10 @@
 //! Identifiers of sessions and their tickets.
 
-use std::fmt;
+use std::{fmt, ops::RangeInclusive};
 
-use duractor_journal::env::Entropy;
+use duractor_journal::{Tenant, env::Entropy};
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
 
 /// The id of a session. A session lives on one node, acquires locks, and loses all of them when it
 /// dies. Ids are random and never reused.
@@ -12,9 +13,16 @@ use serde::{Deserialize, Serialize};
 pub struct SessionId(pub(crate) u128);
 
 impl SessionId {
-    /// Generates a random id.
-    pub(crate) fn draw(entropy: &dyn Entropy) -> Self {
-        Self((u128::from(entropy.next_u64()) << 64) | u128::from(entropy.next_u64()))
+    /// Generates a random id that includes a hash of the session's tenant.
+    pub(crate) fn draw(entropy: &dyn Entropy, tenant: &Tenant) -> Self {
+        let hash = if tenant.is_default() { 0 } else { xxh3_64(tenant.as_str().as_bytes()) | 1 };
+        let high = (entropy.next_u64() << 32) | u64::from(hash as u32);
+        Self((u128::from(high) << 64) | u128::from(entropy.next_u64()))
+    }
+
+    /// Returns the hash of the session's tenant. It is random if an older release drew the id.
+    pub(crate) fn tenant_hash(self) -> u32 {
+        (self.0 >> 64) as u32
     }
 }
 
@@ -38,4 +46,11 @@ pub(crate) struct Ticket {
     pub(crate) session: SessionId,
     pub(crate) era: u32,
     pub(crate) number: u64,
+}
+
+impl Ticket {
+    /// Returns the range that contains all tickets of a session.
+    pub(crate) fn all_of(session: SessionId) -> RangeInclusive<Self> {
+        Self { session, era: 0, number: 0 }..=Self { session, era: u32::MAX, number: u64::MAX }
+    }
 }

@@ -11,7 +11,7 @@
 //! An abandoned acquisition therefore cannot leak, whichever message was lost.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque, vec_deque},
     time::Duration,
 };
 
@@ -22,17 +22,30 @@ use super::ids::{SessionId, Ticket};
 
 /// The maximum lease duration.
 pub(crate) const MAX_TTL: Duration = Duration::from_secs(3600);
-/// The maximum number of sessions per shard. Further sessions are rejected.
+/// The maximum number of live sessions of one tenant per shard. Further sessions are rejected.
 pub(crate) const MAX_SESSIONS: usize = 65_536;
 /// The maximum number of abandoned tickets remembered per session between renewals. Beyond this,
 /// the oldest are forgotten, and are freed by the session's next renewal.
 const MAX_ABANDONED: usize = 4096;
-/// How long an expired lease is remembered if there is capacity, in multiples of its duration. This
-/// lets a session with a slow clock learn that its lease has expired.
+/// How long an expired lease is remembered, in multiples of its duration. This lets a session with
+/// a slow clock learn that its lease has expired.
 const RETENTION_FACTOR: u32 = 4;
-/// The number of leases at which old ones are first pruned. Pruning repeats whenever the number
-/// doubles.
-const PRUNE_MIN: usize = 64;
+/// How long an ended session is remembered at least, so that a delayed renewal does not revive it.
+const ENDED_RETENTION: Duration = Duration::from_secs(60);
+/// The maximum number of remembered leases that are over. An expired lease holds nothing, whether or
+/// not it is remembered. Forgetting an ended session can only delay the release of its holdings.
+const MAX_TOMBSTONES: usize = 65_536;
+/// The number of recent changes to leases that are kept. An entity that has missed more checks all
+/// of its tickets.
+const MAX_CHANGES: usize = 1024;
+/// The minimum interval between searches for dead waiters in a full queue.
+const PRUNE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long an overdue sweep is assumed to be in its entity's mailbox, and not lost.
+const SWEEP_GRACE: Duration = Duration::from_secs(1);
+
+/// A table's epoch, and the number of changes to its leases.
+pub(crate) type Version = (Term, u64);
 
 /// A session's renewal request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -84,14 +97,27 @@ pub(crate) enum TicketStatus {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Waiter {
     pub(crate) ticket: Ticket,
-    pub(crate) permits: u32,
+    /// Increases with each arrival, and stays the same while the ticket waits.
+    pub(crate) place: u64,
+    /// The session's lease duration.
+    pub(crate) ttl: Duration,
     until: Instant,
+}
+
+/// An entity's waiters.
+#[derive(Default)]
+struct Queue {
+    waiters: BTreeMap<u64, Waiter>,
+    places: BTreeMap<Ticket, u64>,
+    /// When the queue was last searched for dead waiters because it was full.
+    pruned: Option<Instant>,
 }
 
 struct Lease {
     era: u32,
     ttl: Duration,
-    renewed: Instant,
+    /// When the lease expires or, if it is over, when it is forgotten.
+    until: Instant,
     next: u64,
     wanted: BTreeSet<u64>,
     /// The tickets abandoned since the last renewal.
@@ -102,23 +128,27 @@ struct Lease {
 }
 
 impl Lease {
-    /// Creates a tombstone for a session that ended before it renewed here. It is kept for as long
-    /// as anything held at the start of the ownership epoch may still be valid.
-    fn ended(since: Instant) -> Self {
-        Self {
-            era: u32::MAX,
-            ttl: MAX_TTL,
-            renewed: since,
-            next: 0,
-            wanted: BTreeSet::new(),
-            abandoned: BTreeSet::new(),
-            waits: Vec::new(),
-            over: true,
-        }
+    /// Creates the record of a lease that is over.
+    fn tombstone(era: u32, ttl: Duration, until: Instant) -> Self {
+        let (wanted, abandoned, waits) = Default::default();
+        Self { era, ttl, until, next: 0, wanted, abandoned, waits, over: true }
     }
 
     fn is_alive(&self, now: Instant) -> bool {
-        !self.over && now < self.renewed + self.ttl
+        !self.over && now < self.until
+    }
+
+    /// Takes over what the same era's previous lease knew about tickets, so that a delayed renewal
+    /// revives none. Returns whether this renewal may have ended any.
+    fn continue_from(&mut self, mut before: Self) -> bool {
+        if self.next < before.next {
+            (self.next, self.wanted, self.abandoned) =
+                (before.next, before.wanted, before.abandoned);
+            return false;
+        }
+        self.wanted.retain(|number| before.wants(*number));
+        self.abandoned = before.abandoned.split_off(&self.next);
+        self.next != before.next || self.wanted != before.wanted
     }
 
     fn wants(&self, number: u64) -> bool {
@@ -133,14 +163,24 @@ pub(crate) struct LeaseTable {
     /// An instant no earlier than the start of the ownership epoch.
     since: Instant,
     leases: BTreeMap<SessionId, Lease>,
-    /// The number of leases at which old ones are next pruned.
-    prune_at: usize,
-    queues: BTreeMap<EntityId, Vec<Waiter>>,
+    /// The live leases, in the order in which they expire.
+    expiries: BTreeSet<(Instant, SessionId)>,
+    /// The other leases, in the order in which they are forgotten.
+    tombstones: BTreeSet<(Instant, SessionId)>,
+    /// The number of live leases, by the hash of their tenant.
+    live: BTreeMap<u32, usize>,
+    /// The sessions that most recently ended tickets, oldest first.
+    changes: VecDeque<SessionId>,
+    /// The number of such changes in this epoch.
+    changed: u64,
+    queues: BTreeMap<EntityId, Queue>,
+    /// The place of the newest waiter in any queue.
+    last_place: u64,
     /// When each entity next sweeps for dead sessions.
     sweeps: BTreeMap<EntityId, Instant>,
     /// The number of grants, which only a planted bug counts.
     pub(crate) given: u64,
-    /// The number of calls to `holds`.
+    /// The number of tickets and waiters that were checked.
     #[cfg(test)]
     pub(crate) asked: std::cell::Cell<usize>,
 }
@@ -151,8 +191,13 @@ impl LeaseTable {
             epoch,
             since,
             leases: BTreeMap::new(),
-            prune_at: PRUNE_MIN,
+            expiries: BTreeSet::new(),
+            tombstones: BTreeSet::new(),
+            live: BTreeMap::new(),
+            changes: VecDeque::new(),
+            changed: 0,
             queues: BTreeMap::new(),
+            last_place: 0,
             sweeps: BTreeMap::new(),
             given: 0,
             #[cfg(test)]
@@ -162,59 +207,102 @@ impl LeaseTable {
 
     pub(crate) fn renew(&mut self, now: Instant, renewal: Renewal) -> Renewed {
         let Renewal { session, era, ttl, next, wanted, waits } = renewal;
-        let over = if let Some(lease) = self.leases.get_mut(&session) {
-            if lease.era == era && !lease.is_alive(now) {
-                lease.over = true;
-            }
-            if lease.era > era || (lease.era == era && lease.over) {
-                return Renewed::Over;
-            }
-            false
-        } else if self.has_capacity(now) {
+        self.expire(now);
+        let is_full = self.live.get(&session.tenant_hash()).is_some_and(|n| *n >= MAX_SESSIONS);
+        match self.leases.get(&session) {
+            Some(it) if it.era > era || (it.era == era && it.over) => return Renewed::Over,
             // Anything held at the start of the epoch may belong to other sessions by now. The
             // previous release sends a nonzero `next` even for a new lease; it treats the rejection
             // as an expiry and starts another lease.
-            next > 0 && now >= self.since + ttl
-        } else {
-            return Renewed::Full;
-        };
-        let abandoned = BTreeSet::new();
-        let lease = Lease { era, ttl, renewed: now, next, wanted, abandoned, waits, over };
-        let mut before = self.leases.insert(session, lease);
-        // Keep the tickets that were abandoned while this renewal was in flight.
-        if let (Some(before), Some(lease)) = (&mut before, self.leases.get_mut(&session)) {
-            lease.abandoned = before.abandoned.split_off(&next);
+            None if next > 0 && now >= self.since + ttl => {
+                self.insert(session, Lease::tombstone(era, ttl, now + ttl * RETENTION_FACTOR));
+                return Renewed::Over;
+            }
+            known if is_full && known.is_none_or(|it| it.over) => return Renewed::Full,
+            _ => {}
         }
-        if over { Renewed::Over } else { Renewed::Yes }
-    }
-
-    fn has_capacity(&mut self, now: Instant) -> bool {
-        if self.leases.len() >= self.prune_at {
-            let is_full = self.leases.len() >= MAX_SESSIONS;
-            // An expired lease holds nothing, whether or not it is remembered. Forgetting an ended
-            // session may make its holdings valid again for a while, which is less harmful than a
-            // full shard.
-            self.leases.retain(|_, lease| {
-                lease.is_alive(now)
-                    || (!is_full && now < lease.renewed + lease.ttl * RETENTION_FACTOR)
-            });
-            self.prune_at = (2 * self.leases.len()).clamp(PRUNE_MIN, MAX_SESSIONS);
+        let (until, abandoned) = (now + ttl, BTreeSet::new());
+        let mut lease = Lease { era, ttl, until, next, wanted, abandoned, waits, over: false };
+        let before = self.remove(session).filter(|before| before.era == era);
+        if before.is_none_or(|before| lease.continue_from(before)) {
+            self.note_change(session);
         }
-        self.leases.len() < MAX_SESSIONS
+        self.insert(session, lease);
+        Renewed::Yes
     }
 
     /// Ends a session, invalidating everything that it holds under any lease.
     pub(crate) fn end(&mut self, now: Instant, session: SessionId) {
-        if let Some(lease) = self.leases.get_mut(&session) {
-            (lease.era, lease.over) = (u32::MAX, true);
-        } else if now < self.since + MAX_TTL && self.has_capacity(now) {
-            self.leases.insert(session, Lease::ended(self.since));
+        self.expire(now);
+        let ttl = self.remove(session).map_or(MAX_TTL, |lease| lease.ttl);
+        // The holdings of an unknown session are valid for one lease from the start of the epoch.
+        let until = (self.since + ttl).max(now + ENDED_RETENTION);
+        self.insert(session, Lease::tombstone(u32::MAX, ttl, until));
+        self.note_change(session);
+    }
+
+    /// Replaces expired leases with tombstones, and removes old tombstones.
+    fn expire(&mut self, now: Instant) {
+        while let Some(&(at, session)) = self.expiries.first()
+            && at <= now
+            && let Some(Lease { era, ttl, .. }) = self.remove(session)
+        {
+            self.insert(session, Lease::tombstone(era, ttl, at + ttl * (RETENTION_FACTOR - 1)));
+        }
+        while let Some(&(at, session)) = self.tombstones.first()
+            && (at <= now || self.tombstones.len() >= MAX_TOMBSTONES)
+        {
+            self.remove(session);
         }
     }
 
+    /// Adds the lease of a session that has none.
+    fn insert(&mut self, session: SessionId, lease: Lease) {
+        if lease.over {
+            self.tombstones.insert((lease.until, session));
+        } else {
+            self.expiries.insert((lease.until, session));
+            *self.live.entry(session.tenant_hash()).or_default() += 1;
+        }
+        self.leases.insert(session, lease);
+    }
+
+    fn remove(&mut self, session: SessionId) -> Option<Lease> {
+        let lease = self.leases.remove(&session)?;
+        self.tombstones.remove(&(lease.until, session));
+        if self.expiries.remove(&(lease.until, session))
+            && let Some(count @ 2..) = self.live.remove(&session.tenant_hash())
+        {
+            self.live.insert(session.tenant_hash(), count - 1);
+        }
+        Some(lease)
+    }
+
+    fn note_change(&mut self, session: SessionId) {
+        if self.changes.len() == MAX_CHANGES {
+            self.changes.pop_front();
+        }
+        self.changes.push_back(session);
+        self.changed += 1;
+    }
+
+    pub(crate) fn version(&self) -> Version {
+        (self.epoch, self.changed)
+    }
+
+    /// Returns the sessions whose renewals or end may have invalidated tickets since a version, or
+    /// `None` if they are no longer known.
+    pub(crate) fn changed_since(
+        &self,
+        (epoch, seen): Version,
+    ) -> Option<vec_deque::Iter<'_, SessionId>> {
+        let missed = usize::try_from(self.changed.checked_sub(seen)?).ok()?;
+        let first = self.changes.len().checked_sub(missed)?;
+        (epoch == self.epoch).then(|| self.changes.range(first..))
+    }
+
     /// Records that a session has abandoned a ticket.
-    pub(crate) fn give_up(&mut self, entity: &EntityId, ticket: Ticket) {
-        self.unqueue(entity, ticket);
+    pub(crate) fn give_up(&mut self, ticket: Ticket) {
         if let Some(lease) = self.leases.get_mut(&ticket.session)
             && lease.era == ticket.era
         {
@@ -240,30 +328,23 @@ impl LeaseTable {
         if lease.wants(ticket.number) { TicketStatus::Good } else { TicketStatus::GivenUp }
     }
 
-    /// Returns whether a holding ticket is still valid. `ttl` is its lease duration. If the session
-    /// has not renewed here, the ticket is valid for a full lease from the start of the ownership
-    /// epoch.
+    /// Returns whether a holding ticket is still valid. `ttl` is its lease duration.
     pub(crate) fn holds(&self, now: Instant, ticket: Ticket, ttl: Duration) -> bool {
+        self.held_until(ticket, ttl).is_some_and(|until| now < until)
+    }
+
+    /// Returns when a holding ticket expires without a renewal, or `None` if it has ended. If the
+    /// session has not renewed here, that is a full lease from the start of the ownership epoch.
+    pub(crate) fn held_until(&self, ticket: Ticket, ttl: Duration) -> Option<Instant> {
         #[cfg(test)]
         self.asked.set(self.asked.get() + 1);
         match self.leases.get(&ticket.session) {
-            Some(lease) if lease.era > ticket.era => false,
+            Some(lease) if lease.era > ticket.era => None,
             Some(lease) if lease.era == ticket.era => {
-                lease.is_alive(now) && lease.wants(ticket.number)
+                (!lease.over && lease.wants(ticket.number)).then_some(lease.until)
             }
-            _ if planted!(LeaseNotGivenAnew) => false,
-            _ => now < self.since + ttl,
-        }
-    }
-
-    /// Records that a ticket's permits are being reassigned. If the cause is an expired lease, the
-    /// expiry becomes permanent.
-    pub(crate) fn evict(&mut self, now: Instant, ticket: Ticket) {
-        if let Some(lease) = self.leases.get_mut(&ticket.session)
-            && lease.era == ticket.era
-            && !lease.is_alive(now)
-        {
-            lease.over = true;
+            _ if planted!(LeaseNotGivenAnew) => None,
+            _ => Some(self.since + ttl),
         }
     }
 
@@ -271,7 +352,7 @@ impl LeaseTable {
     pub(crate) fn waits(&self, now: Instant, session: SessionId) -> (Vec<Wait>, Duration) {
         match self.leases.get(&session) {
             Some(lease) if lease.is_alive(now) => {
-                (lease.waits.clone(), now.saturating_duration_since(lease.renewed))
+                (lease.waits.clone(), now.saturating_duration_since(lease.until - lease.ttl))
             }
             _ => (Vec::new(), Duration::MAX),
         }
@@ -291,7 +372,7 @@ impl LeaseTable {
         after: Duration,
     ) -> bool {
         let at = now + after;
-        if self.sweeps.get(entity).is_some_and(|next| now < *next && *next <= at) {
+        if self.sweeps.get(entity).is_some_and(|next| now < *next + SWEEP_GRACE && *next <= at) {
             return false;
         }
         self.sweeps.insert(entity.clone(), at);
@@ -306,71 +387,76 @@ impl LeaseTable {
 
 /// The FIFO wait queue of each entity.
 impl LeaseTable {
-    /// Returns the number of live waiters ahead of a ticket, or of all live waiters if the ticket
-    /// is not queued.
-    pub(crate) fn ahead(&mut self, now: Instant, entity: &EntityId, ticket: Ticket) -> usize {
-        self.prune(now, entity);
-        let queue = self.queues.get(entity).map_or(&[][..], Vec::as_slice);
-        queue.iter().position(|waiter| waiter.ticket == ticket).unwrap_or(queue.len())
+    /// Returns the first live waiter, and removes the dead ones before it.
+    pub(crate) fn first(&mut self, now: Instant, entity: &EntityId) -> Option<Waiter> {
+        loop {
+            let first = *self.queues.get(entity)?.waiters.values().next()?;
+            if self.is_waiting(now, &first) {
+                return Some(first);
+            }
+            self.unqueue(entity, first.ticket);
+        }
     }
 
-    /// Returns whether a ticket is already queued behind a live waiter.
-    pub(crate) fn is_behind(&self, now: Instant, entity: &EntityId, ticket: Ticket) -> bool {
-        let queue = self.queues.get(entity).map_or(&[][..], Vec::as_slice);
-        let place = queue.iter().position(|waiter| waiter.ticket == ticket).unwrap_or(0);
-        queue[..place].iter().any(|waiter| self.is_waiting(now, waiter))
-    }
-
-    /// Appends a ticket to the queue unless it is already queued. Returns false if `limit` tickets
-    /// are waiting.
+    /// Appends a ticket to the queue unless it is already queued, and returns its place. Returns
+    /// `None` if `limit` tickets are waiting.
     pub(crate) fn queue(
         &mut self,
         now: Instant,
         entity: &EntityId,
-        (ticket, permits): (Ticket, u32),
+        (ticket, ttl): (Ticket, Duration),
         wait: Duration,
         limit: usize,
-    ) -> bool {
+    ) -> Option<u64> {
         let queue = self.queues.entry(entity.clone()).or_default();
-        if let Some(waiter) = queue.iter_mut().find(|waiter| waiter.ticket == ticket) {
+        if let Some(waiter) = queue.places.get(&ticket).and_then(|it| queue.waiters.get_mut(it)) {
             // A repeated request extends the wait.
             waiter.until = waiter.until.max(now + wait);
-            return true;
+            return Some(waiter.place);
         }
-        // Nothing else prunes dead waiters while the permits are held.
-        if queue.len() >= limit && self.waiting(now, entity) >= limit {
-            return false;
-        }
-        let queue = self.queues.entry(entity.clone()).or_default();
-        queue.push(Waiter { ticket, permits, until: now + wait });
-        true
-    }
-
-    pub(crate) fn unqueue(&mut self, entity: &EntityId, ticket: Ticket) {
-        if let Some(queue) = self.queues.get_mut(entity) {
-            queue.retain(|waiter| waiter.ticket != ticket);
-            if queue.is_empty() {
-                self.queues.remove(entity);
+        if queue.waiters.len() >= limit {
+            if queue.pruned.is_some_and(|pruned| now < pruned + PRUNE_INTERVAL) {
+                return None;
+            }
+            queue.pruned = Some(now);
+            // Nothing else removes dead waiters that are behind a live one.
+            if self.waiting(now, entity) >= limit {
+                return None;
             }
         }
+        self.last_place += 1;
+        let place = self.last_place;
+        let queue = self.queues.entry(entity.clone()).or_default();
+        queue.places.insert(ticket, place);
+        queue.waiters.insert(place, Waiter { ticket, place, ttl, until: now + wait });
+        Some(place)
     }
 
-    /// Returns the number of live waiters.
-    pub(crate) fn waiting(&mut self, now: Instant, entity: &EntityId) -> usize {
-        self.prune(now, entity);
-        self.queues.get(entity).map_or(0, Vec::len)
-    }
-
-    /// Removes waiters that have timed out, died or abandoned their ticket.
-    fn prune(&mut self, now: Instant, entity: &EntityId) {
-        let Some(mut queue) = self.queues.remove(entity) else { return };
-        queue.retain(|waiter| self.is_waiting(now, waiter));
-        if !queue.is_empty() {
-            self.queues.insert(entity.clone(), queue);
+    /// Removes a ticket from the queue, and returns its place.
+    pub(crate) fn unqueue(&mut self, entity: &EntityId, ticket: Ticket) -> Option<u64> {
+        let queue = self.queues.get_mut(entity)?;
+        let place = queue.places.remove(&ticket)?;
+        queue.waiters.remove(&place);
+        if queue.waiters.is_empty() {
+            self.queues.remove(entity);
         }
+        Some(place)
+    }
+
+    /// Returns the number of live waiters. Removes those that have timed out, died or abandoned
+    /// their ticket.
+    pub(crate) fn waiting(&mut self, now: Instant, entity: &EntityId) -> usize {
+        let waiters = self.queues.get(entity).into_iter().flat_map(|it| it.waiters.values());
+        let (live, dead): (Vec<Waiter>, _) = waiters.partition(|it| self.is_waiting(now, it));
+        for waiter in dead {
+            self.unqueue(entity, waiter.ticket);
+        }
+        live.len()
     }
 
     fn is_waiting(&self, now: Instant, waiter: &Waiter) -> bool {
+        #[cfg(test)]
+        self.asked.set(self.asked.get() + 1);
         now < waiter.until && self.ticket_status(now, waiter.ticket) == TicketStatus::Good
     }
 }
@@ -403,13 +489,13 @@ mod tests {
         }
         let (first, second) = (ticket(ONE, 1, 0), ticket(TWO, 1, 0));
         let poll_timeout = Duration::from_secs(5);
-        assert!(table.queue(begin, &entity(), (first, 1), poll_timeout, 9));
-        assert!(table.queue(begin, &entity(), (second, 1), 2 * poll_timeout, 9));
+        assert_eq!(table.queue(begin, &entity(), (first, TTL), poll_timeout, 9), Some(1));
+        assert_eq!(table.queue(begin, &entity(), (second, TTL), 2 * poll_timeout, 9), Some(2));
         let later = begin + poll_timeout - Duration::from_millis(1);
-        assert!(table.queue(later, &entity(), (first, 1), poll_timeout, 9));
+        assert_eq!(table.queue(later, &entity(), (first, TTL), poll_timeout, 9), Some(1));
         let at = begin + poll_timeout + Duration::from_millis(1);
-        assert_eq!(table.ahead(at, &entity(), first), 0);
-        assert_eq!(table.ahead(at, &entity(), second), 1);
+        assert_eq!(table.first(at, &entity()).unwrap().ticket, first);
+        assert_eq!(table.waiting(at, &entity()), 2);
     }
 
     /// Cause: each new request reset the timer. Consequence: under a steady stream of requests, the
@@ -491,7 +577,7 @@ mod tests {
 
     /// Cause: expired leases were pruned only at the session limit, and even then were kept for
     /// four times their duration. Consequence: they filled memory and then locked out new sessions.
-    /// Fix: they are pruned as the table grows, and immediately when it is full.
+    /// Fix: they are pruned in order of age, and only live leases count against the limit.
     #[test]
     fn expired_leases_are_pruned() {
         let (start, mut table) = table();
@@ -505,7 +591,15 @@ mod tests {
             assert_eq!(table.renew(start, new(number)), Renewed::Yes);
         }
         assert_eq!(table.renew(at(start, 9), new(MAX_SESSIONS)), Renewed::Full);
-        assert_eq!(table.renew(at(start, 10), new(MAX_SESSIONS)), Renewed::Yes);
+        assert_eq!(table.renew(at(start, 9), new(1)), Renewed::Yes, "a live session renews");
+        let entropy = duractor_journal::Env::production().entropy;
+        let other = SessionId::draw(&*entropy, &"other".parse().unwrap());
+        let of_other_tenant = table.renew(at(start, 9), renewal(other, 0, 0, &[]));
+        assert_eq!(of_other_tenant, Renewed::Yes);
+        table.end(at(start, 9), SessionId(0));
+        assert_eq!(table.renew(at(start, 9), new(MAX_SESSIONS)), Renewed::Yes);
+        assert_eq!(table.renew(at(start, 9), new(MAX_SESSIONS + 1)), Renewed::Full);
+        assert_eq!(table.renew(at(start, 10), new(MAX_SESSIONS + 1)), Renewed::Yes);
     }
 
     #[test]
@@ -516,13 +610,15 @@ mod tests {
         assert!(table.holds(start, ticket(ONE, 0, 2), TTL));
         let late = ticket(ONE, 0, 3);
         assert!(table.holds(start, late, TTL), "the ticket was issued after the renewal was sent");
-        let entity = EntityId::new("duractor.lock", "a").unwrap();
-        table.give_up(&entity, late);
+        table.give_up(late);
         assert_eq!(table.ticket_status(start, late), TicketStatus::GivenUp);
         assert_eq!(table.renew(start, renewal(ONE, 0, 3, &[2])), Renewed::Yes);
         assert_eq!(table.ticket_status(start, late), TicketStatus::GivenUp, "the renewal is stale");
         assert_eq!(table.renew(start, renewal(ONE, 0, 9, &[2, 3])), Renewed::Yes);
-        assert_eq!(table.ticket_status(start, late), TicketStatus::Good);
+        assert_eq!(table.ticket_status(start, late), TicketStatus::GivenUp, "so is this one");
+        assert_eq!(table.renew(start, renewal(ONE, 0, 0, &[])), Renewed::Yes);
+        assert!(!table.holds(start, ticket(ONE, 0, 4), TTL), "no renewal revives a ticket");
+        assert!(table.holds(start, ticket(ONE, 0, 2), TTL));
     }
 
     #[test]
@@ -534,14 +630,13 @@ mod tests {
         }
         let (first, second, third) = (ticket(ONE, 0, 1), ticket(TWO, 0, 1), ticket(TWO, 0, 2));
         let wait = Duration::from_secs(60);
-        for waiter in [first, second, second] {
-            assert!(table.queue(start, &entity, (waiter, 1), wait, 2));
+        for (waiter, place) in [(first, 1), (second, 2), (second, 2)] {
+            assert_eq!(table.queue(start, &entity, (waiter, TTL), wait, 2), Some(place));
         }
-        assert!(!table.queue(start, &entity, (third, 1), wait, 2));
-        assert_eq!(table.ahead(start, &entity, second), 1);
-        assert_eq!(table.ahead(start, &entity, third), 2, "a newcomer is last");
+        assert_eq!(table.queue(start, &entity, (third, TTL), wait, 2), None);
+        assert_eq!(table.first(start, &entity).unwrap().ticket, first);
         assert_eq!(table.renew(at(start, 5), renewal(TWO, 0, 2, &[1])), Renewed::Yes);
-        assert_eq!(table.ahead(at(start, 10), &entity, second), 0, "the first waiter has died");
+        assert_eq!(table.first(at(start, 10), &entity).unwrap().ticket, second, "the first died");
         table.end(at(start, 10), TWO);
         assert_eq!(table.waiting(at(start, 10), &entity), 0);
     }
@@ -555,11 +650,11 @@ mod tests {
         let (first, second) = (ticket(ONE, 0, 1), ticket(TWO, 0, 1));
         let wait = Duration::from_secs(60);
         assert_eq!(table.renew(start, renewal(ONE, 0, 1, &[])), Renewed::Yes);
-        assert!(table.queue(start, &entity(), (first, 1), wait, 1));
+        assert!(table.queue(start, &entity(), (first, TTL), wait, 1).is_some());
         assert_eq!(table.renew(at(start, 5), renewal(TWO, 0, 1, &[])), Renewed::Yes);
-        assert!(!table.queue(at(start, 9), &entity(), (second, 1), wait, 1));
+        assert!(table.queue(at(start, 9), &entity(), (second, TTL), wait, 1).is_none());
         assert!(
-            table.queue(at(start, 10), &entity(), (second, 1), wait, 1),
+            table.queue(at(start, 10), &entity(), (second, TTL), wait, 1).is_some(),
             "the first waiter has died"
         );
     }
@@ -585,6 +680,8 @@ mod tests {
         }
         assert_eq!(table.leases.len(), MAX_SESSIONS);
         assert_eq!(table.renew(start, renewal(TWO, 0, 1, &[])), Renewed::Yes);
+        assert_eq!(table.leases.len(), MAX_TOMBSTONES);
+        assert_eq!(table.renew(start + MAX_TTL, renewal(TWO, 1, 0, &[])), Renewed::Yes);
         assert_eq!(table.leases.len(), 1);
     }
 }

@@ -19,6 +19,8 @@
 //! | `ids` | session ids and tickets |
 //! | `lease` | the owner's lease table: valid tickets and wait queues (pure) |
 //! | `lease_manager` | a node's lease tables, one per shard and ownership epoch |
+//! | `roster` | an entity's tickets, and the search for dead ones |
+//! | `outcomes` | the outcomes of a barrier's past generations |
 //! | `permits`, `leases` | the entities |
 //! | `side` | a session's conservative view of its lease (pure) |
 //! | `error` | the error type |
@@ -43,7 +45,9 @@ mod lock;
 #[cfg(test)]
 mod name_tests;
 mod options;
+mod outcomes;
 mod permits;
+mod roster;
 mod semaphore;
 mod session;
 mod sessions;

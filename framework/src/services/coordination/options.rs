@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use duractor_journal::Tenant;
+
 use super::lease::MAX_TTL;
 
 /// The default lease duration.
@@ -17,11 +19,12 @@ pub struct SessionOptions {
     pub(super) ttl: Duration,
     pub(super) label: String,
     pub(super) deadlocks: Option<bool>,
+    pub(super) tenant: Tenant,
 }
 
 impl Default for SessionOptions {
     fn default() -> Self {
-        Self { ttl: TTL, label: String::new(), deadlocks: None }
+        Self { ttl: TTL, label: String::new(), deadlocks: None, tenant: Tenant::DEFAULT }
     }
 }
 
@@ -55,6 +58,11 @@ impl SessionOptions {
     #[must_use]
     pub fn find_deadlocks(self, find: bool) -> Self {
         Self { deadlocks: Some(find), ..self }
+    }
+
+    /// Sets the tenant in which the session looks up names.
+    pub(crate) fn in_tenant(self, tenant: &Tenant) -> Self {
+        Self { tenant: tenant.clone(), ..self }
     }
 
     /// Makes deadlock detection default to off.

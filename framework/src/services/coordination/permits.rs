@@ -1,24 +1,28 @@
 //! The entity behind locks and semaphores: the permits, their holders and the waiters.
 //!
 //! Only changes of holder are events. Leases and the wait queue live in the [`LeaseManager`]'s
-//! memory. Waiters are stashed commands, so they follow the entity when it moves. Leases expire
-//! lazily: an acquisition evicts dead holders and takes their place, and waiters trigger periodic
+//! memory. Waiters are stashed commands, so they follow the entity when it moves. Each is stashed
+//! under its place in the queue, and a change unstashes only the first live one. Leases expire
+//! lazily: an acquisition releases dead holders and takes their place, and waiters trigger periodic
 //! sweeps.
 //!
 //! A holder's fencing token is the sequence number of the event that granted its permits, so the
 //! journal itself guarantees that no later holder has a lower token. A restore can
 //! reuse sequence numbers, so later lineages add a multiple of the shard's writer epoch.
 
-use std::{marker::PhantomData, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet, marker::PhantomData, ops::RangeInclusive, sync::Arc, time::Duration,
+};
 
-use duractor_journal::{EntityId, Term, Timestamp};
-use serde::{Deserialize, Serialize};
+use duractor_journal::{EntityId, Seq, Term, Timestamp};
+use serde::{Deserialize, Serialize, Serializer};
 use tokio::time::Instant;
 
 use super::{
     ids::Ticket,
     lease::{LeaseTable, TicketStatus, Wait},
     lease_manager::LeaseManager,
+    roster::{Roster, is_snapshot_due},
 };
 use crate::{
     Command, Context, Effect, EntitySettings, Event, EventSourced, Handle, Persist,
@@ -76,13 +80,33 @@ impl<F> Permits<F> {
 }
 
 impl<F: Flavor> Permits<F> {
-    /// Persists the events and unstashes all waiters so that they retry. If the batch is full, more
-    /// dead holders may remain, so an immediate sweep is scheduled.
-    fn change(events: Vec<Changed>) -> EffectBuilder<Self> {
-        let more_may_remain = events.len() >= MAX_RELEASED;
-        let effect = Self::persist_all(events).unstash();
-        if more_may_remain { effect.timer(SWEEP_TIMER, Duration::ZERO, Sweep {}) } else { effect }
+    /// Persists the events and unstashes the waiters at these places so that they retry. Sets the
+    /// sweep timer if a delay is given. If the batch is full, more dead holders may remain, so the
+    /// sweep is immediate.
+    fn change(
+        events: Vec<Changed>,
+        places: Places,
+        sweep: Option<Duration>,
+    ) -> EffectBuilder<Self> {
+        let sweep = if events.len() >= MAX_RELEASED { Some(Duration::ZERO) } else { sweep };
+        let mut effect = Self::persist_all(events).unstash();
+        effect.effect.ranks = Some(places);
+        match sweep {
+            Some(after) => effect.timer(SWEEP_TIMER, after, Sweep {}),
+            None => effect,
+        }
     }
+}
+
+/// A range of places in the wait queue.
+type Places = RangeInclusive<u64>;
+
+/// Every place in the wait queue.
+const ALL_PLACES: Places = 0..=u64::MAX;
+
+/// Returns the places of the first live waiter, and of the dead ones before it.
+fn front(lease_table: &mut LeaseTable, now: Instant, entity: &EntityId) -> Places {
+    lease_table.first(now, entity).map_or(ALL_PLACES, |first| 0..=first.place)
 }
 
 /// A holder of permits.
@@ -104,20 +128,67 @@ impl Holder {
 }
 
 /// The entity's state: its size and its holders.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Table {
     /// The total number of permits. 0 if it was never set, which counts as 1.
     size: u32,
-    holders: Vec<Holder>,
+    holders: Holders,
 }
 
 impl Table {
     fn size(&self) -> u32 {
         self.size.max(1)
     }
+}
 
-    fn holder(&self, ticket: Ticket) -> Option<&Holder> {
-        self.holders.iter().find(|holder| holder.ticket == ticket)
+/// The holders, which are stored as a list in the order of their grants.
+#[derive(Default, Deserialize)]
+#[serde(from = "Vec<Holder>")]
+struct Holders {
+    roster: Roster<Holder>,
+    /// The sum of their permits.
+    taken: u32,
+}
+
+impl Holders {
+    fn get(&self, ticket: Ticket) -> Option<&Holder> {
+        self.roster.entries().get(&ticket)
+    }
+
+    fn add(&mut self, holder: Holder) {
+        self.taken += holder.permits;
+        self.roster.insert(holder.ticket, holder);
+    }
+
+    fn remove(&mut self, ticket: Ticket) {
+        self.taken -= self.roster.remove(ticket).map_or(0, |holder| holder.permits);
+    }
+
+    fn in_order(&self) -> Vec<&Holder> {
+        let mut holders: Vec<_> = self.roster.entries().values().collect();
+        holders.sort_by_key(|holder| holder.token);
+        holders
+    }
+
+    /// Returns the live holders in order.
+    fn alive(&self, lease_table: &LeaseTable, now: Instant) -> Vec<&Holder> {
+        let mut holders = self.in_order();
+        holders.retain(|holder| lease_table.holds(now, holder.ticket, holder.ttl()));
+        holders
+    }
+}
+
+impl From<Vec<Holder>> for Holders {
+    fn from(list: Vec<Holder>) -> Self {
+        let mut holders = Self::default();
+        list.into_iter().for_each(|holder| holders.add(holder));
+        holders
+    }
+}
+
+impl Serialize for Holders {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.in_order().serialize(serializer)
     }
 }
 
@@ -223,11 +294,10 @@ impl<F: Flavor> EventSourced for Permits<F> {
                 let ticket = ticket(session, era, number);
                 let since = Timestamp(since_ms);
                 let holder = Holder { ticket, permits, token, label, node, ttl_ms, since };
-                table.holders.push(holder);
+                table.holders.add(holder);
             }
             Changed::Released { session, era, number, .. } => {
-                let ticket = ticket(session, era, number);
-                table.holders.retain(|holder| holder.ticket != ticket);
+                table.holders.remove(ticket(session, era, number));
             }
             Changed::Sized { permits } => table.size = permits,
         }
@@ -235,14 +305,18 @@ impl<F: Flavor> EventSourced for Permits<F> {
 
     fn settings(&self) -> EntitySettings {
         EntitySettings::default()
-            .snapshot_every(100)
             .keep_snapshots(2)
             .delete_events(true)
             // Duplicates are recognized by their ticket.
             .dedup_count(0)
             .stash(2 * MAX_WAITERS)
-            .mailbox(4 * MAX_WAITERS)
+            // All holders may release at once.
+            .mailbox(MAX_PERMITS as usize + 4 * MAX_WAITERS)
             .idle_timeout(Duration::from_secs(30))
+    }
+
+    fn wants_snapshot(&self, table: &Table, _: &Changed, revision: Seq) -> bool {
+        is_snapshot_due(table.holders.roster.entries().len(), revision)
     }
 }
 
@@ -250,13 +324,14 @@ pub(crate) fn ticket(session: u128, era: u32, number: u64) -> Ticket {
     Ticket { session: super::ids::SessionId(session), era, number }
 }
 
-/// Evicts dead holders, and returns release events for as many as fit in a batch. The rest are
-/// equally invalid and are released by the next batch.
-fn free(lease_table: &mut LeaseTable, now: Instant, dead: &[&Holder]) -> Vec<Changed> {
-    dead.iter().for_each(|holder| lease_table.evict(now, holder.ticket));
-    let released = |holder: &&Holder| {
-        let Ticket { session, era, number } = holder.ticket;
-        Changed::Released { session: session.0, era, number, lost: true }
+/// Returns release events for as many dead holders as fit in a batch. The rest are equally invalid
+/// and are released by the next batch.
+fn free(dead: &BTreeSet<Ticket>) -> Vec<Changed> {
+    let released = |&Ticket { session, era, number }: &Ticket| Changed::Released {
+        session: session.0,
+        era,
+        number,
+        lost: true,
     };
     dead.iter().take(MAX_RELEASED).map(released).collect()
 }
@@ -264,10 +339,10 @@ fn free(lease_table: &mut LeaseTable, now: Instant, dead: &[&Holder]) -> Vec<Cha
 /// The decision on an acquisition.
 enum Decision {
     Reply(Acquired),
-    /// Grant the permits with these events. The number is the fencing token.
-    Grant(Vec<Changed>, u64),
-    /// Queue the request. If a delay is given, schedule a sweep after it.
-    Wait(Option<Duration>),
+    /// Grant the permits with these events and this fencing token, and let the next waiter retry.
+    Grant(Vec<Changed>, u64, Places),
+    /// Stash the request under this place. If a delay is given, schedule a sweep after it.
+    Wait(u64, Option<Duration>),
 }
 
 impl<F: Flavor> Handle<Acquire> for Permits<F> {
@@ -278,12 +353,16 @@ impl<F: Flavor> Handle<Acquire> for Permits<F> {
             // This node does not own the shard, so the reply is never sent.
             None => Effect::reply(Acquired::NoLease),
             Some(Decision::Reply(reply)) => Effect::reply(reply),
-            Some(Decision::Grant(events, token)) => {
-                Self::change(events).reply_with(Acquired::Token(token))
+            Some(Decision::Grant(events, token, next)) => {
+                Self::change(events, next, None).reply_with(Acquired::Token(token))
             }
-            Some(Decision::Wait(None)) => Effect::stash(acquire),
-            Some(Decision::Wait(Some(after))) => {
-                Effect::stash(acquire).timer(SWEEP_TIMER, after, Sweep {})
+            Some(Decision::Wait(place, sweep)) => {
+                let mut effect = Effect::<Self, _>::stash(acquire);
+                effect.effect.ranks = Some(place..=place);
+                match sweep {
+                    Some(after) => effect.timer(SWEEP_TIMER, after, Sweep {}),
+                    None => effect,
+                }
             }
         }
     }
@@ -308,23 +387,27 @@ fn decide(
         lease_table.unqueue(entity, me);
         return Decision::Reply(rejection);
     }
-    // A waiter holds nothing, and only the first waiter needs to examine the holders. All waiters
-    // retry after each release, which would take seconds if each examined thousands of holders.
-    if acquire.wait_ms > 0 && lease_table.is_behind(now, entity, me) {
-        return wait(lease_table, now, entity, acquire, false);
-    }
-    if let Some(holder) = table.holder(me) {
+    let holders = &table.holders;
+    if let Some(holder) = holders.get(me) {
         return Decision::Reply(Acquired::Token(holder.token));
     }
-    let alive = |holder: &&Holder| lease_table.holds(now, holder.ticket, holder.ttl());
-    let (live, dead): (Vec<_>, Vec<_>) = table.holders.iter().partition(alive);
-    if acquire.of != table.size() && !live.is_empty() {
+    let checks = holders.roster.check(lease_table, now, Holder::ttl);
+    let dead = &checks.dead;
+    if acquire.of != table.size() && dead.len() < holders.roster.entries().len() {
         return Decision::Reply(Acquired::OtherSize(table.size()));
     }
-    let taken: u32 = live.iter().map(|holder| holder.permits).sum();
-    if taken + acquire.permits <= acquire.of && lease_table.ahead(now, entity, me) == 0 {
+    let is_next = lease_table.first(now, entity).is_none_or(|first| first.ticket == me);
+    let mut missing = (holders.taken + acquire.permits).saturating_sub(acquire.of);
+    let mut reclaimable = dead.iter().filter_map(|ticket| holders.get(*ticket));
+    while is_next
+        && missing > 0
+        && let Some(holder) = reclaimable.next()
+    {
+        missing = missing.saturating_sub(holder.permits);
+    }
+    if is_next && missing == 0 {
         lease_table.unqueue(entity, me);
-        let mut events = free(lease_table, now, &dead);
+        let mut events = free(dead);
         if acquire.of != table.size() {
             events.push(Changed::Sized { permits: acquire.of });
         }
@@ -334,7 +417,7 @@ fn decide(
             token = lease_table.given;
         }
         events.push(granted(acquire, cx, token));
-        return Decision::Grant(events, token);
+        return Decision::Grant(events, token, front(lease_table, now, entity));
     }
     if acquire.wait_ms == 0 {
         return Decision::Reply(Acquired::Taken);
@@ -357,14 +440,17 @@ fn wait(
     has_dead: bool,
 ) -> Decision {
     let me = ticket(acquire.session, acquire.era, acquire.number);
-    let wait = Duration::from_millis(acquire.wait_ms);
-    if !lease_table.queue(now, entity, (me, acquire.permits), wait, MAX_WAITERS) {
+    let (wait, ttl) =
+        (Duration::from_millis(acquire.wait_ms), Duration::from_millis(acquire.ttl_ms));
+    let Some(place) = lease_table.queue(now, entity, (me, ttl), wait, MAX_WAITERS) else {
         return Decision::Reply(Acquired::TooManyWait);
-    }
-    let after = Duration::from_millis(acquire.ttl_ms) / SWEEPS_PER_LEASE;
-    let after =
-        if has_dead { Duration::ZERO } else { after.clamp(MIN_SWEEP_INTERVAL, MAX_SWEEP_INTERVAL) };
-    Decision::Wait(lease_table.schedule_sweep(now, entity, after).then_some(after))
+    };
+    let after = if has_dead { Duration::ZERO } else { sweep_interval(ttl) };
+    Decision::Wait(place, lease_table.schedule_sweep(now, entity, after).then_some(after))
+}
+
+fn sweep_interval(ttl: Duration) -> Duration {
+    (ttl / SWEEPS_PER_LEASE).clamp(MIN_SWEEP_INTERVAL, MAX_SWEEP_INTERVAL)
 }
 
 fn granted(acquire: &Acquire, cx: &Context, token: u64) -> Changed {
@@ -386,12 +472,17 @@ impl<F: Flavor> Handle<Release> for Permits<F> {
     fn handle(&self, table: &Table, release: Release, cx: &Context) -> Effect<Self, bool> {
         let Release { session, era, number } = release;
         let me = ticket(session, era, number);
-        if table.holder(me).is_some() {
-            let event = Changed::Released { session, era, number, lost: false };
-            return Self::persist(event).unstash().reply_with(true);
-        }
-        self.lease_manager.with(cx.id(), |lease_table, _| lease_table.give_up(cx.id(), me));
-        Effect::nothing().unstash().reply_with(false)
+        let give_up = |lease_table: &mut LeaseTable, now| {
+            lease_table.give_up(me);
+            let place = lease_table.unqueue(cx.id(), me);
+            let front = front(lease_table, now, cx.id());
+            // A waiter that leaves from further back affects only its own request.
+            place.filter(|place| !front.contains(place)).map_or(front, |place| place..=place)
+        };
+        let places = self.lease_manager.with(cx.id(), give_up).unwrap_or(ALL_PLACES);
+        let held = table.holders.get(me).is_some();
+        let released = held.then_some(Changed::Released { session, era, number, lost: false });
+        Self::change(released.into_iter().collect(), places, None).reply_with(held)
     }
 }
 
@@ -399,8 +490,7 @@ impl<F: Flavor> Handle<Inspect> for Permits<F> {
     fn handle(&self, table: &Table, _: Inspect, cx: &Context) -> Effect<Self, Holding> {
         let size = table.size();
         let look = |lease_table: &mut LeaseTable, now| {
-            let alive = |holder: &&Holder| lease_table.holds(now, holder.ticket, holder.ttl());
-            let holders = table.holders.iter().filter(alive).cloned().collect();
+            let holders = table.holders.alive(lease_table, now).into_iter().cloned().collect();
             Holding { size, holders, waiting: lease_table.waiting(now, cx.id()) as u64 }
         };
         let holding = self.lease_manager.with(cx.id(), look);
@@ -412,13 +502,14 @@ impl<F: Flavor> Handle<Sweep> for Permits<F> {
     fn handle(&self, table: &Table, _: Sweep, cx: &Context) -> Effect<Self, ()> {
         let sweep = |lease_table: &mut LeaseTable, now| {
             lease_table.clear_sweep(cx.id());
-            let alive = |holder: &&Holder| lease_table.holds(now, holder.ticket, holder.ttl());
-            let dead: Vec<_> = table.holders.iter().filter(|holder| !alive(holder)).collect();
-            free(lease_table, now, &dead)
+            let events = free(&table.holders.roster.check(lease_table, now, Holder::ttl).dead);
+            let next = lease_table.first(now, cx.id()).map(|first| sweep_interval(first.ttl));
+            let next = next.filter(|after| lease_table.schedule_sweep(now, cx.id(), *after));
+            (events, front(lease_table, now, cx.id()), next)
         };
-        let events = self.lease_manager.with(cx.id(), sweep).unwrap_or_default();
-        // The unstashed waiters schedule the next sweep.
-        Self::change(events).no_reply()
+        let swept = self.lease_manager.with(cx.id(), sweep);
+        let (events, places, next) = swept.unwrap_or((Vec::new(), ALL_PLACES, None));
+        Self::change(events, places, next).no_reply()
     }
 }
 
@@ -448,7 +539,6 @@ impl Wait {
 impl<F: Flavor> Handle<Blocked> for Permits<F> {
     fn handle(&self, table: &Table, _: Blocked, cx: &Context) -> Effect<Self, Vec<Blocker>> {
         let look = |lease_table: &mut LeaseTable, now| {
-            let alive = |holder: &&Holder| lease_table.holds(now, holder.ticket, holder.ttl());
             let blocker = |holder: &Holder| {
                 let (waits, age) = lease_table.waits(now, holder.ticket.session);
                 Blocker {
@@ -458,7 +548,7 @@ impl<F: Flavor> Handle<Blocked> for Permits<F> {
                     age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
                 }
             };
-            table.holders.iter().filter(alive).map(blocker).collect()
+            table.holders.alive(lease_table, now).into_iter().map(blocker).collect()
         };
         Effect::reply(self.lease_manager.with(cx.id(), look).unwrap_or_default())
     }
@@ -466,10 +556,6 @@ impl<F: Flavor> Handle<Blocked> for Permits<F> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
-    use duractor_journal::Seq;
-
     use super::*;
     use crate::services::coordination::{
         ids::SessionId,
@@ -485,7 +571,7 @@ mod tests {
             let (ticket, label, since) = (ticket(1, 0, number), String::new(), Timestamp(0));
             Holder { ticket, permits: 1, token: number, label, node: 0, ttl_ms: 10_000, since }
         };
-        Table { size, holders: (1..=size.into()).map(holder).collect() }
+        Table { size, holders: Vec::from_iter((1..=size.into()).map(holder)).into() }
     }
 
     fn begin_lease(lease_table: &mut LeaseTable, now: Instant, session: u128) {
@@ -513,36 +599,71 @@ mod tests {
                 Acquire { session, era, number, permits, of: ALL, wait_ms, ttl_ms, label, node };
             decide(&mut lease_table, now, table, &acquire, &cx)
         };
-        let Decision::Grant(events, _) = acquire(2, ALL, &table) else {
+        let Decision::Grant(events, ..) = acquire(2, ALL, &table) else {
             panic!("expected the permits to be granted")
         };
         assert_eq!(events.len(), MAX_RELEASED + 1);
         events.iter().for_each(|event| Permits::<Semaphores>::apply(&mut table, event));
-        assert!(table.holders.len() > 1);
+        assert!(table.holders.roster.entries().len() > 1);
         let next = acquire(3, 1, &table);
         assert!(matches!(next, Decision::Reply(Acquired::Taken)), "all permits are held");
     }
 
+    /// Returns the number of checks of holders and waiters while a full semaphore changes hands
+    /// completely, per handover. Each holder has its own session, and expires or ends in turn.
+    fn checks_per_handover(size: u32) -> usize {
+        let start = Instant::now();
+        let (mut lease_table, mut table) = (LeaseTable::new(Term(1), start), Table::default());
+        let (cx, step, mut grants) = (context(0), TTL / size, 0);
+        for session in 0..2 * size {
+            let now = start + step * session;
+            if session >= size && session.is_multiple_of(2) {
+                lease_table.end(now, SessionId((session - size).into()));
+            }
+            begin_lease(&mut lease_table, now, session.into());
+            let (era, number, permits, label, node) = (0, 1, 1, String::new(), 0);
+            let (session, of, wait_ms, ttl_ms) = (session.into(), size, 5_000, 10_000);
+            let acquire =
+                Acquire { session, era, number, permits, of, wait_ms, ttl_ms, label, node };
+            if let Decision::Grant(events, ..) =
+                decide(&mut lease_table, now, &table, &acquire, &cx)
+            {
+                events.iter().for_each(|event| Permits::<Semaphores>::apply(&mut table, event));
+                grants += 1;
+            }
+            assert!(table.holders.taken <= size);
+        }
+        assert_eq!(grants, 2 * size);
+        lease_table.asked.get() / size as usize
+    }
+
+    /// Cause: an acquisition checked whether each holder was alive. Consequence: its cost grew with
+    /// the holders. Fix: a holder is checked only when its lease may have ended.
+    #[test]
+    fn acquisition_cost_does_not_depend_on_the_holders() {
+        let (small, large) = (checks_per_handover(100), checks_per_handover(1_000));
+        assert!(large <= 2 * small, "{small} and {large}");
+    }
+
     /// Cause: after each release, every waiter checked whether each holder was alive. Consequence:
     /// with thousands of holders this took seconds, during which the node renewed no leases. Fix:
-    /// only the first waiter checks.
+    /// a request checks only the first waiter, and the holders whose leases may have ended.
     #[test]
-    fn only_first_waiter_examines_holders() {
+    fn waiters_do_not_examine_holders_or_each_other() {
         const MANY: u64 = 1_000;
         let (now, ttl_ms, wait_ms) = (Instant::now(), 10_000, 5_000);
         let mut lease_table = LeaseTable::new(Term(1), now);
         let mut table = full(MANY as u32);
         begin_lease(&mut lease_table, now, 2);
         let cx = context(MANY);
-        // Lets each waiter retry in turn. Returns the number of grants and the number of holder
-        // checks.
+        // Lets each waiter retry in turn. Returns the number of grants and the number of checks.
         let mut retry_all = |table: &mut Table| {
             let (mut got, before) = (0, lease_table.asked.get());
             for number in 1..=MANY {
                 let (session, era, of, label, node) = (2, 0, MANY as u32, String::new(), 0);
                 let acquire =
                     Acquire { session, era, number, permits: 1, of, wait_ms, ttl_ms, label, node };
-                if let Decision::Grant(events, _) =
+                if let Decision::Grant(events, ..) =
                     decide(&mut lease_table, now, table, &acquire, &cx)
                 {
                     events.iter().for_each(|event| Permits::<Semaphores>::apply(table, event));
@@ -552,9 +673,9 @@ mod tests {
             (got, lease_table.asked.get() - before)
         };
         assert_eq!(retry_all(&mut table).0, 0, "all permits are held");
-        table.holders.truncate(MANY as usize - 2);
+        (1..=2).for_each(|number| table.holders.remove(ticket(1, 0, number)));
         let (got, asked) = retry_all(&mut table);
         assert_eq!(got, 2, "the next waiter becomes the head of the queue");
-        assert!(asked <= 3 * MANY as usize, "{asked}");
+        assert!(asked <= 2 * MANY as usize, "{asked}");
     }
 }

@@ -1,12 +1,13 @@
 //! Sessions, which acquire locks and lose them when they die.
 //!
 //! A session renews its leases in the background, three times per lease duration, with one message
-//! for each shard in which it holds or waits for something. The renewal tasks end with the session.
+//! for each shard in which it holds or waits for something, and earlier once many of its tickets
+//! have ended. The renewal tasks end with the session.
 //!
 //! All instants in this module are on the [lease clock](Inner::now), and not valid for timers.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     future::poll_fn,
     sync::{
         Arc, Mutex, MutexGuard, Weak,
@@ -53,11 +54,11 @@ const SUSPEND_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// sessions for a different lease duration, or to detect deadlocks between tasks.
 ///
 /// Cheap to clone; all clones refer to the same session. It lives as long as any clone or guard
-/// does.
+/// does, and then ends its leases in the background.
 #[derive(Clone)]
 pub struct Session {
     pub(super) inner: Arc<Inner>,
-    /// The tenant in which this handle looks up names.
+    /// The tenant in which the session looks up names.
     pub(super) tenant: Tenant,
 }
 
@@ -96,7 +97,7 @@ impl Session {
     ) -> Self {
         let node = shared.router.as_ref().map_or(0, |router| router.me().to_u64());
         let inner = Inner {
-            id: SessionId::draw(shared.env.entropy.as_ref()),
+            id: SessionId::draw(shared.env.entropy.as_ref(), &options.tenant),
             label: options.label,
             ttl: options.ttl,
             deadlocks: options.deadlocks.unwrap_or(true),
@@ -110,12 +111,7 @@ impl Session {
             loss: Notify::new(),
             ended: AtomicBool::new(false),
         };
-        Self { inner: Arc::new(inner), tenant: Tenant::DEFAULT }
-    }
-
-    /// Returns a handle to the same session for the locks, semaphores and barriers of a tenant.
-    pub(crate) fn in_tenant(&self, tenant: &Tenant) -> Self {
-        Self { inner: self.inner.clone(), tenant: tenant.clone() }
+        Self { inner: Arc::new(inner), tenant: options.tenant }
     }
 
     /// Returns the session's id, as shown in holder information.
@@ -128,16 +124,7 @@ impl Session {
     /// returns if possible. A session also ends when its last clone and guard are dropped.
     pub async fn end(&self) {
         self.inner.close();
-        let used: Vec<_> = {
-            let mut state = self.inner.lock();
-            let now = self.inner.now();
-            let used = state.sides.iter_mut().filter_map(|(shard, side)| {
-                side.check_expiry(now);
-                side.is_used().then(|| (*shard, side.end()))
-            });
-            used.collect()
-        };
-        let ends = used.into_iter().map(|(shard, held)| async move {
+        let ends = self.inner.end_leases().into_iter().map(|(shard, held)| async move {
             for leases in self.inner.leases(shard).ok()? {
                 leases.ask(End { session: self.inner.id.0 }).timeout(ATTEMPT_TIMEOUT).await.ok()?;
             }
@@ -152,7 +139,38 @@ impl Session {
     }
 }
 
+impl Drop for Inner {
+    /// Ends the leases, which would otherwise count against their shards' limits until they expire.
+    fn drop(&mut self) {
+        if self.check().is_err() {
+            return;
+        }
+        let session = self.id.0;
+        for (shard, _) in self.end_leases() {
+            for leases in self.leases(shard).unwrap_or_default() {
+                self.runtime.spawn(async move { leases.ask(End { session }).await });
+            }
+        }
+    }
+}
+
 impl Inner {
+    /// Gives up all leases. Returns the shards to notify, each with the entities held there.
+    fn end_leases(&self) -> Vec<(ShardId, BTreeSet<EntityId>)> {
+        let (mut state, now) = (self.lock(), self.now());
+        let used = state
+            .sides
+            .iter_mut()
+            .filter_map(|(shard, side)| side.is_used(now).then(|| (*shard, side.end())));
+        used.collect()
+    }
+
+    /// Returns whether the session has or needs a lease in any shard.
+    pub(super) fn has_lease(&self) -> bool {
+        let now = self.now();
+        self.lock().sides.values_mut().any(|side| side.is_used(now))
+    }
+
     /// Returns the time on the lease clock. Unlike the monotonic clock, it keeps running while the
     /// machine is suspended, as the clock of the shard's owner does.
     pub(super) fn now(&self) -> Instant {
@@ -202,13 +220,15 @@ impl Inner {
     }
 
     /// Returns whether a waiter should retry after this error, which is the case if the entity was
-    /// slow or its shard temporarily has no owner. A ticket counts only once, whatever the outcome
-    /// of earlier requests.
+    /// slow or busy, or its shard temporarily has no owner. A ticket counts only once, whatever the
+    /// outcome of earlier requests.
     pub(super) fn should_retry(&self, error: &AskError) -> bool {
         let is_transient = matches!(
             error,
             AskError::Timeout { .. }
                 | AskError::Expired { .. }
+                | AskError::Busy { .. }
+                | AskError::NodeBusy { .. }
                 | AskError::NotOwner { .. }
                 | AskError::Unavailable { .. }
                 | AskError::OutcomeUnknown { .. }
@@ -541,7 +561,7 @@ mod tests {
         // Prevent a background renewal task from starting.
         side.renewal_task = Some(Arc::default());
         let entity = EntityId::new(Locks::KIND, "a").unwrap();
-        assert_eq!(side.want(1, &entity, 0), Some(0));
+        assert_eq!(side.want(1, &entity, 0), Ok(0));
         session.lock().sides.insert(SHARD, side);
         session.lock().next = 2;
         let next = || session.due(SHARD).unwrap().unwrap().next;

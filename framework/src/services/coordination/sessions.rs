@@ -1,6 +1,7 @@
 //! The registry of a node's sessions.
 
 use std::{
+    collections::BTreeMap,
     sync::{
         Arc, Mutex, OnceLock, Weak,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -8,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use duractor_journal::Tenant;
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -24,6 +26,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 #[derive(Default)]
 pub(crate) struct Sessions {
     own: OnceLock<Session>,
+    /// The node's own session for each named tenant, and the number of them at which unused ones
+    /// are next removed.
+    tenants: Mutex<(BTreeMap<Tenant, Session>, usize)>,
     all: Mutex<Vec<Weak<Inner>>>,
     /// Whether the node is shutting down. Accessed only while `all` is locked.
     closed: AtomicBool,
@@ -59,6 +64,26 @@ impl Sessions {
         options: &SessionOptions,
     ) -> &Session {
         self.own.get_or_init(|| self.open(shared, kinds, options.clone().shared()))
+    }
+
+    /// Returns the node's own session for the tenant of these options. Tenants do not share one,
+    /// because they would share its limits and its renewals.
+    pub(crate) fn own_in_tenant(
+        &self,
+        shared: &Arc<NodeContext>,
+        kinds: &Arc<Kinds>,
+        options: SessionOptions,
+    ) -> Session {
+        if options.tenant.is_default() {
+            return self.own(shared, kinds, &options).clone();
+        }
+        let (tenants, prune_at) = &mut *lock(&self.tenants);
+        if tenants.len() > *prune_at {
+            tenants.retain(|_, it| Arc::strong_count(&it.inner) > 1 || it.inner.has_lease());
+            *prune_at = 2 * tenants.len();
+        }
+        let session = tenants.entry(options.tenant.clone());
+        session.or_insert_with(|| self.open(shared, kinds, options.shared())).clone()
     }
 
     /// Closes all sessions before the node stops accepting commands. Notifies holders and waiters,

@@ -16,8 +16,13 @@ use tokio::{sync::Notify, time::Instant};
 
 use super::lease::Wait;
 
-/// The maximum number of tickets of one session in one shard.
-pub(crate) const MAX_TICKETS: usize = 10_000;
+/// The maximum number of tickets of one session for one name.
+const MAX_TICKETS: usize = 10_000;
+/// The maximum number of tickets of one session in one shard. No single name can reach it.
+const MAX_SHARD_TICKETS: usize = 2 * MAX_TICKETS;
+/// The minimum number of ended tickets that a session reports with an early renewal. Until then,
+/// the owner keeps what it knows about them, such as the outcomes of barriers.
+const MIN_REPORTED: usize = 64;
 
 /// The number of renewals per lease duration.
 const RENEWALS_PER_LEASE: u32 = 3;
@@ -38,6 +43,10 @@ pub(crate) struct SessionLease {
     /// required.
     forced: Option<Instant>,
     tickets: BTreeMap<u64, TicketState>,
+    /// The number of tickets for each entity.
+    counts: BTreeMap<EntityId, usize>,
+    /// The number of tickets that have ended since the last renewal was sent.
+    unreported: usize,
     /// The number of tickets being released.
     pub(crate) returning: usize,
     /// Wakes the renewal task before its next renewal is due. `None` if the task is not running.
@@ -82,6 +91,7 @@ impl SessionLease {
         self.until = None;
         self.renewed = None;
         self.tickets.clear();
+        self.counts.clear();
     }
 
     /// Records that the owner reported this era's lease as expired. Returns whether it was the
@@ -118,9 +128,16 @@ impl SessionLease {
         self.forced = Some(now);
     }
 
+    /// Returns whether to renew early. A renewal lists all tickets, so at least as many must have
+    /// ended.
+    fn has_much_to_report(&self) -> bool {
+        self.unreported >= self.tickets.len().max(MIN_REPORTED)
+    }
+
     /// Returns when the next renewal is due.
     pub(crate) fn next_renewal(&self, now: Instant) -> Instant {
         match self.renewed {
+            _ if self.has_much_to_report() => now,
             Some(sent) if self.forced.is_none_or(|forced| forced <= sent) => {
                 sent + self.ttl / RENEWALS_PER_LEASE
             }
@@ -134,14 +151,23 @@ impl SessionLease {
         self.until.filter(|_| era == self.era)
     }
 
-    /// Registers a ticket and returns its era, or `None` if the ticket limit has been reached.
-    pub(crate) fn want(&mut self, number: u64, entity: &EntityId, since_ms: u64) -> Option<u32> {
-        if self.tickets.len() >= MAX_TICKETS {
-            return None;
+    /// Registers a ticket and returns its era, or the limit that has been reached.
+    pub(crate) fn want(
+        &mut self,
+        number: u64,
+        entity: &EntityId,
+        since_ms: u64,
+    ) -> Result<u32, usize> {
+        if self.counts.get(entity).is_some_and(|count| *count >= MAX_TICKETS) {
+            return Err(MAX_TICKETS);
         }
+        if self.tickets.len() >= MAX_SHARD_TICKETS {
+            return Err(MAX_SHARD_TICKETS);
+        }
+        *self.counts.entry(entity.clone()).or_default() += 1;
         let wanted = TicketState { entity: entity.clone(), since_ms: Some(since_ms) };
         self.tickets.insert(number, wanted);
-        Some(self.era)
+        Ok(self.era)
     }
 
     /// Marks a waiting ticket as holding. Returns false if its era has ended.
@@ -163,7 +189,14 @@ impl SessionLease {
     }
 
     pub(crate) fn give_up(&mut self, number: u64) {
-        self.tickets.remove(&number);
+        let Some(TicketState { entity, .. }) = self.tickets.remove(&number) else { return };
+        if let Some(count @ 2..) = self.counts.remove(&entity) {
+            self.counts.insert(entity, count - 1);
+        }
+        self.unreported += 1;
+        if self.has_much_to_report() {
+            self.wake();
+        }
     }
 
     /// Wakes the renewal task.
@@ -187,6 +220,7 @@ impl SessionLease {
 
     pub(crate) fn due(&mut self, now: Instant) -> RenewalContents {
         self.check_expiry(now);
+        self.unreported = 0;
         let wanted = self.tickets.keys().copied().collect();
         RenewalContents { era: self.era, begins: self.until.is_none(), wanted }
     }
@@ -200,7 +234,8 @@ impl SessionLease {
     }
 
     /// Returns whether the owner needs to be notified when the session ends.
-    pub(crate) fn is_used(&self) -> bool {
+    pub(crate) fn is_used(&mut self, now: Instant) -> bool {
+        self.check_expiry(now);
         self.until.is_some() || !self.is_idle()
     }
 
@@ -226,7 +261,7 @@ mod tests {
     fn side(start: Instant) -> SessionLease {
         let mut side = SessionLease::new(TTL);
         let entity = EntityId::new("duractor.lock", "a").unwrap();
-        assert_eq!(side.want(1, &entity, 0), Some(0));
+        assert_eq!(side.want(1, &entity, 0), Ok(0));
         side.renewed(at(start, 2), 0, start);
         assert!(side.mark_held(at(start, 2), 0, 1));
         side
@@ -269,10 +304,10 @@ mod tests {
         let mut side = SessionLease::new(TTL);
         let entity = EntityId::new("duractor.lock", "a").unwrap();
         for number in 0..MAX_TICKETS as u64 {
-            assert!(side.want(number, &entity, 0).is_some());
+            assert!(side.want(number, &entity, 0).is_ok());
         }
-        assert_eq!(side.want(u64::MAX, &entity, 0), None);
+        assert_eq!(side.want(u64::MAX, &entity, 0), Err(MAX_TICKETS));
         side.give_up(0);
-        assert!(side.want(u64::MAX, &entity, 0).is_some());
+        assert!(side.want(u64::MAX, &entity, 0).is_ok());
     }
 }

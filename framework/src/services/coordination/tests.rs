@@ -1,11 +1,11 @@
-//! Golden bytes of the stored events and transmitted commands, which must never change.
+//! Golden bytes of the stored events and states, and of the transmitted commands.
 
 use super::{
-    barrier::{Arrive, Await, Gathered, Leave},
+    barrier::{Arrive, Await, Barriers, Gathered, Gathering, Leave},
     leases::{End, Renew},
-    permits::{Acquire, Blocked, Changed, Inspect, Release, Sweep},
+    permits::{Acquire, Blocked, Changed, Inspect, Release, Sweep, Table},
 };
-use crate::{Command, golden, golden_command};
+use crate::{Command, EventSourced, golden, golden_command};
 
 const SESSION: u128 = (1 << 64) + 2;
 const NODE: u64 = (2 << 32) + 1;
@@ -65,4 +65,19 @@ fn command_encodings_are_stable() {
     stable(arrive, "Arrive:01ac020382808080808080808002904e");
     stable(Leave { session, era, number }, "Leave:01ac0282808080808080808002");
     stable(Await { session, era, number }, "Await:01ac0282808080808080808002");
+}
+
+#[test]
+fn state_encodings_are_stable() {
+    // Two holders, each with a ticket, permits, token, label, node, lease and time.
+    let table = [3, 2, 9, 0, 1, 2, 7, 0, 0, 99, 5, 8, 0, 1, 1, 8, 0, 0, 99, 6];
+    let decoded: Table = postcard::from_bytes(&table).unwrap();
+    assert_eq!(postcard::to_allocvec(&decoded).unwrap(), table);
+    // One arrived party, and a past generation as older releases store it.
+    let old = [1, 2, 1, 8, 0, 2, 99, 1, 0, 2, 8, 0, 1, 9, 0, 1, 1];
+    let mut gathering: Gathering = postcard::from_bytes(&old).unwrap();
+    assert_eq!(postcard::to_allocvec(&gathering).unwrap(), old);
+    Barriers::apply(&mut gathering, &Gathered::Broken {});
+    let new = [2, 0, 0, 2, 0, 2, 8, 0, 1, 9, 0, 1, 1, 1, 2, 0, 0, 99, 8, 0, 2, 0];
+    assert_eq!(postcard::to_allocvec(&gathering).unwrap(), new);
 }

@@ -11,7 +11,7 @@ use super::{
     ids::Ticket,
     permits::Release,
     session::{ATTEMPT_TIMEOUT, Inner, RETRY_DELAY},
-    side::{MAX_TICKETS, SessionLease},
+    side::SessionLease,
 };
 use crate::{
     entity::error::AskError,
@@ -34,8 +34,8 @@ pub(super) struct TicketGuard {
 }
 
 impl Inner {
-    /// Issues a ticket for an entity and includes it in renewals. Returns `None` if the session has
-    /// reached its ticket limit.
+    /// Issues a ticket for an entity and includes it in renewals. Fails if the session has reached a
+    /// ticket limit.
     pub(super) fn want(
         self: &Arc<Self>,
         shard: ShardId,
@@ -47,10 +47,9 @@ impl Inner {
         let number = state.next;
         let side = state.sides.entry(shard).or_insert_with(|| SessionLease::new(self.ttl));
         side.check_expiry(self.now());
-        let Some(era) = side.want(number, entity, since_ms) else {
-            let name = entity.local_key().to_owned();
-            return Err(CoordinationError::TooManyTickets { name, limit: MAX_TICKETS });
-        };
+        let era = side.want(number, entity, since_ms).map_err(|limit| {
+            CoordinationError::TooManyTickets { name: entity.local_key().to_owned(), limit }
+        })?;
         self.ensure_renewal_task(shard, side);
         state.next += 1;
         drop(state);
@@ -88,7 +87,7 @@ impl TicketGuard {
         }
     }
 
-    fn release(&self) -> Release {
+    pub(super) fn release(&self) -> Release {
         let Ticket { session, era, number } = self.ticket;
         Release { session: session.0, era, number }
     }
