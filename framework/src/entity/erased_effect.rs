@@ -3,6 +3,7 @@
 use std::{
     any::Any,
     error::Error,
+    ops::RangeInclusive,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::SeqCst},
@@ -242,6 +243,9 @@ pub(crate) struct ErasedEffect {
     pub(crate) stash: bool,
     /// Whether to handle the stashed commands next.
     pub(crate) unstash: bool,
+    /// Limits `unstash` to the commands with these ranks, or gives a stashed command the first of
+    /// them. The stash is ordered by rank, which defaults to 0.
+    pub(crate) ranks: Option<RangeInclusive<u64>>,
     /// Whether to passivate the entity once this command completes.
     pub(crate) passivate: bool,
     /// Whether to delete the entity after the events.
@@ -252,7 +256,8 @@ pub(crate) struct ErasedEffect {
 impl ErasedEffect {
     /// Returns whether the handler requested no actions.
     pub(crate) fn changes_nothing(&self) -> bool {
-        let Self { events, requests, veto: _, stash, unstash, passivate, delete, after } = self;
+        let Self { events, requests, veto: _, stash, unstash, ranks: _, passivate, delete, after } =
+            self;
         let asked = *stash || *unstash || *passivate || *delete;
         events.is_empty() && requests.is_empty() && !asked && after.is_empty()
     }

@@ -42,6 +42,7 @@ mod link_contract;
 mod link_kit;
 mod link_peers;
 mod locks;
+mod locks_at_scale;
 mod metadata;
 mod nesting;
 mod node_events;

@@ -430,13 +430,17 @@ impl StateMachine {
             Ok(Err(halt)) => self.halt(envelope, halt),
             Ok(Ok(Outcome { draft, effect, snapshot })) => {
                 if effect.unstash {
-                    unstashed = self.take_stash();
+                    unstashed = match (&effect.ranks, &mut self.stash) {
+                        (Some(ranks), Some(stash)) => stash.take_ranks(ranks),
+                        _ => self.take_stash(),
+                    };
                 }
                 let read = if lease_read { ReplyKind::LeaseRead } else { ReplyKind::Read };
                 let what = draft.as_ref().map_or(read, |(_, bytes)| ReplyKind::Write(*bytes));
                 let mut envelope = Some(envelope);
                 if let Some(stashed) = envelope.take_if(|_| effect.stash) {
-                    self.stash.get_or_insert_default().push(stashed);
+                    let rank = effect.ranks.as_ref().map_or(0, |ranks| *ranks.start());
+                    self.stash.get_or_insert_default().push(stashed, rank);
                 }
                 self.hold(what, envelope, effect, snapshot);
                 draft.map_or(Decision::Held, |(draft, _)| Decision::Submit(draft))

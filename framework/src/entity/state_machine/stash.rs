@@ -1,17 +1,23 @@
 //! The stash: the commands that an entity has set aside, in order.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    ops::RangeInclusive,
+};
 
 use tokio::time::Instant;
 
 use crate::entity::{erased_effect::BoxEnvelope, system_state::Origin};
 
+/// A command's [rank](crate::entity::erased_effect::ErasedEffect::ranks), and its number.
+type Key = (u64, u64);
+
 /// The stashed commands. Only unstashing visits all of them.
 #[derive(Default)]
 pub(super) struct Stash {
-    commands: BTreeMap<u64, BoxEnvelope>,
+    commands: BTreeMap<Key, BoxEnvelope>,
     /// The deadlines that have not passed yet, each with the key of its command.
-    deadlines: BTreeSet<(Instant, u64)>,
+    deadlines: BTreeSet<(Instant, Key)>,
     /// The origins of the commands that have one. Those commands never expire.
     origins: BTreeSet<Origin>,
     next: u64,
@@ -32,12 +38,13 @@ impl Stash {
         self.origins.contains(origin)
     }
 
-    pub(super) fn push(&mut self, envelope: BoxEnvelope) {
+    pub(super) fn push(&mut self, envelope: BoxEnvelope, rank: u64) {
         self.next += 1;
+        let key = (rank, self.next);
         self.from_callers += usize::from(!envelope.is_accepted_work());
-        self.deadlines.extend(envelope.options().deadline.map(|deadline| (deadline, self.next)));
+        self.deadlines.extend(envelope.options().deadline.map(|deadline| (deadline, key)));
         self.origins.extend(envelope.options().origin.as_deref().cloned());
-        self.commands.insert(self.next, envelope);
+        self.commands.insert(key, envelope);
     }
 
     /// Removes and returns a command that has expired, if there is one.
@@ -45,12 +52,27 @@ impl Stash {
         while self.deadlines.first()?.0 <= now {
             let (_, key) = self.deadlines.pop_first()?;
             if self.commands.get(&key)?.options().is_expired(now) {
-                let expired = self.commands.remove(&key)?;
-                self.from_callers -= usize::from(!expired.is_accepted_work());
-                return Some(expired);
+                return self.remove(key);
             }
         }
         None
+    }
+
+    /// Removes and returns the commands with these ranks, in order.
+    pub(super) fn take_ranks(&mut self, ranks: &RangeInclusive<u64>) -> VecDeque<BoxEnvelope> {
+        let keys = (*ranks.start(), 0)..=(*ranks.end(), u64::MAX);
+        let next = || self.remove(*self.commands.range(keys.clone()).next()?.0);
+        std::iter::from_fn(next).collect()
+    }
+
+    /// Removes a command without an origin. Only those expire or have a rank.
+    fn remove(&mut self, key: Key) -> Option<BoxEnvelope> {
+        let envelope = self.commands.remove(&key)?;
+        self.from_callers -= usize::from(!envelope.is_accepted_work());
+        if let Some(deadline) = envelope.options().deadline {
+            self.deadlines.remove(&(deadline, key));
+        }
+        Some(envelope)
     }
 
     pub(super) fn into_commands(self) -> VecDeque<BoxEnvelope> {

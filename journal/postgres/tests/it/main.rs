@@ -4,6 +4,7 @@
 
 #[macro_use]
 mod common;
+mod data_dir;
 mod encryption;
 mod restores;
 mod rows;
