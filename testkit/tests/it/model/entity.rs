@@ -1,0 +1,193 @@
+//! An entity that executes a [`Program`], and records what its handlers saw.
+
+use std::panic::resume_unwind;
+
+use duractor::{Outcome, Timestamp};
+use tokio::time::Instant;
+
+use super::program::{Action, KEYS, OpId, Panic, Program};
+use crate::common::*;
+
+#[derive(Debug, Default, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(super) struct State {
+    /// A hash of the operations since the last deletion, in their order.
+    digest: u64,
+    pub(super) is_closed: bool,
+}
+
+impl State {
+    pub(super) fn after(self, op: OpId, is_closed: bool) -> Self {
+        Self { digest: self.digest.wrapping_mul(1_000_003).wrapping_add(op as u64 + 1), is_closed }
+    }
+}
+
+#[derive(Event)]
+pub(super) enum Done {
+    Ran { op: OpId, is_closed: bool },
+    Noted,
+    Poisoned,
+}
+
+commands! {
+    /// Replies with its operation and the state after it.
+    pub(super) struct Run(pub(super) OpId) -> (OpId, State);
+    pub(super) struct Returned(Outcome<Run>) -> ();
+}
+
+impl From<Outcome<Run>> for Returned {
+    fn from(outcome: Outcome<Run>) -> Self {
+        Self(outcome)
+    }
+}
+
+/// A command that a handler decided to write an event for.
+#[derive(Debug)]
+pub(super) struct Step {
+    pub(super) command: Handled,
+    revision: Seq,
+    /// The state that the handler saw.
+    pub(super) state: State,
+    /// The node's process, which differs after a restart.
+    pub(super) process: u64,
+    pub(super) at: Instant,
+    pub(super) wall: Timestamp,
+}
+
+impl Step {
+    /// Returns a line for the trace of a failed run, with times relative to `start`.
+    pub(super) fn describe(&self, program: &Program, start: Instant) -> String {
+        let (at, process) = (self.at - start, self.process);
+        match self.command {
+            Handled::Op(op) => format!("{at:?} process {process}: op {op}: {:?}", program.ops[op]),
+            outcome => format!("{at:?} process {process}: {outcome:?}"),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Handled {
+    Op(OpId),
+    /// The outcome of a delivery to this entity, with the operation that its reply names.
+    Outcome(usize, Option<OpId>),
+}
+
+/// What happened to one entity.
+#[derive(Default)]
+pub(super) struct Trace {
+    pub(super) steps: Vec<Step>,
+    /// The periods in which the entity may have lost its timers: moves and crashes.
+    pub(super) restarts: Vec<(Instant, Instant)>,
+}
+
+pub(super) struct Shared {
+    pub(super) program: Program,
+    pub(super) traces: Mutex<[Trace; KEYS.len()]>,
+    processes: AtomicU64,
+}
+
+impl Shared {
+    pub(super) fn of(world: &World) -> Arc<Self> {
+        world.shared("model", || {
+            let program = Program::generate(world.seed());
+            Arc::new(Self { program, traces: Mutex::default(), processes: AtomicU64::new(0) })
+        })
+    }
+
+    /// Records that an entity may have restarted at any time since `since`.
+    pub(super) fn restarted(&self, entity: usize, since: Instant) {
+        self.traces.lock().unwrap()[entity].restarts.push((since, Instant::now()));
+    }
+}
+
+pub(super) struct Machine {
+    shared: Arc<Shared>,
+    process: u64,
+}
+
+impl Machine {
+    pub(super) fn new(world: &World) -> Self {
+        let shared = Shared::of(world);
+        Self { process: shared.processes.fetch_add(1, Ordering::Relaxed), shared }
+    }
+
+    fn record(&self, command: Handled, state: State, cx: &Context) {
+        let steps = &mut self.shared.traces.lock().unwrap()[index(cx.key())].steps;
+        let (revision, process) = (cx.revision(), self.process);
+        // If the entity is at this revision again, the earlier decisions were not committed.
+        steps.truncate(steps.partition_point(|step| step.revision < revision));
+        steps.push(Step { command, revision, state, process, at: Instant::now(), wall: cx.now() });
+    }
+}
+
+fn index(key: &str) -> usize {
+    KEYS.iter().position(|it| *it == key).unwrap()
+}
+
+/// Panics without calling the panic hook, with which a simulation would report a violation.
+fn poison() -> ! {
+    resume_unwind(Box::new("poisoned"))
+}
+
+impl EventSourced for Machine {
+    const KIND: &'static str = "machine";
+    type State = State;
+    type Event = Done;
+    type Commands = (Run, Returned);
+
+    fn apply(state: &mut State, event: &Done) {
+        match *event {
+            Done::Ran { op, is_closed } => *state = state.after(op, is_closed),
+            Done::Noted => {}
+            Done::Poisoned => poison(),
+        }
+    }
+
+    fn settings(&self) -> EntitySettings {
+        // Few attempts keep the runs short.
+        EntitySettings::default().snapshot_every(16).delivery_attempts(4)
+    }
+}
+
+impl Handle<Run> for Machine {
+    fn handle(&self, state: &State, Run(id): Run, cx: &Context) -> Effect<Self, (OpId, State)> {
+        let ops = &self.shared.program.ops;
+        let op = &ops[id];
+        if op.is_gated && state.is_closed {
+            return Effect::stash(Run(id));
+        }
+        if let Some(panic) = op.panic {
+            return match panic {
+                Panic::InHandle => poison(),
+                Panic::InApply => Self::persist(Done::Poisoned).reply_with((id, *state)),
+            };
+        }
+        self.record(Handled::Op(id), *state, cx);
+        let has = |action| op.actions.contains(&action);
+        let is_closed = has(Action::Close) || state.is_closed && !has(Action::Open);
+        let effect = Self::persist(Done::Ran { op: id, is_closed }).reply(move |it| (id, *it));
+        let key = |op: OpId| KEYS[ops[op].entity];
+        op.actions.iter().fold(effect, |effect, action| match *action {
+            Action::Close => effect,
+            Action::Open => effect.unstash(),
+            Action::Timer(name, after, op) => effect.timer(name.to_string(), after, Run(op)),
+            Action::CancelTimer(name) => effect.cancel_timer(name.to_string()),
+            Action::Remind(name, after, op) => {
+                effect.remind_after(name.to_string(), after, Run(op))
+            }
+            Action::CancelReminder(name) => effect.cancel_reminder(name.to_string()),
+            Action::Send(op) => effect.send::<Self, _>(key(op), Run(op)),
+            Action::Deliver(op) => effect.deliver::<Self, _>(key(op), Run(op)),
+            Action::DeliverThen(op) => effect.deliver_then::<Self, _, Returned>(key(op), Run(op)),
+            Action::Passivate => effect.passivate(),
+            Action::Delete => effect.delete().unstash(),
+        })
+    }
+}
+
+impl Handle<Returned> for Machine {
+    fn handle(&self, state: &State, Returned(outcome): Returned, cx: &Context) -> Effect<Self, ()> {
+        let op = outcome.reply().ok().map(|(op, _)| op);
+        self.record(Handled::Outcome(index(outcome.by().key()), op), *state, cx);
+        Self::persist(Done::Noted).no_reply()
+    }
+}
