@@ -120,25 +120,20 @@ async fn entity_does_not_passivate_with_commit_in_flight() {
     node.kill().await;
 }
 
-/// The batch that triggers passivation commits before a later batch does.
+/// A command behind a passivation is not decided by the incarnation that ends.
 #[tokio::test(start_paused = true)]
-async fn passivation_waits_for_later_commands() {
+async fn later_commands_wait_for_a_passivation() {
     let World { journal, node, one, mailbox } = world().await;
     journal.hold();
     let leave = one.ask(AddAndLeave(1)).into_future();
-    let mut add = one.ask(Add(1)).into_future();
+    let add = one.ask(Add(1)).into_future();
     settle().await;
-    assert_eq!(journal.held(), 2);
+    assert_eq!(journal.held(), 1);
     let generation = mailbox.lock().generation;
-    mailbox.notice(generation, Notice::Batch { last: Seq(1), result: Ok(()) });
-    assert_eq!(leave.await.unwrap(), 1);
-    settle().await;
-    assert!(mailbox.is_active() && futures_util::poll!(&mut add).is_pending());
     journal.release();
-    assert_eq!(add.await.unwrap(), 2);
+    assert_eq!((leave.await.unwrap(), add.await.unwrap()), (1, 2));
     settle().await;
-    assert!(!mailbox.is_active());
-    assert_eq!(one.ask(Get).await.unwrap(), 2);
+    assert!(mailbox.is_active() && mailbox.lock().generation == generation + 1);
     node.kill().await;
 }
 
