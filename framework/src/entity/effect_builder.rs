@@ -148,6 +148,8 @@ macro_rules! parts {
         ///
         /// It is sent like a [`tell`](crate::EntityRef::tell) from this entity's node, so one
         /// receiver handles the commands in commit order, unless the sender has moved in between.
+        /// On any node, up to 1,024 of them wait for a receiver whose mailbox is full.
+        ///
         /// The reply is discarded, and a rejection is logged. Retries are deduplicated as described
         /// for [`then`](Self::then).
         pub fn send<F, C>(mut self, key: impl Into<String>, command: C) -> Self
@@ -156,7 +158,8 @@ macro_rules! parts {
             C: Command,
         {
             let key = key.into();
-            let call = move |cx: &SideEffectContext| Ok(cx.entity::<F>(&key)?.tell(command)?);
+            let call =
+                move |cx: &SideEffectContext| Ok(cx.entity::<F>(&key)?.tell_as(command, true)?);
             self.effect.after.side(SideEffect::Call(Box::new(call)));
             self
         }

@@ -50,6 +50,8 @@ pub(crate) struct Options {
     pub(crate) deadline: Option<Instant>,
     /// Whether it was sent with `tell`.
     pub(crate) is_tell: bool,
+    /// Whether it is an effect's `send`, which has no caller that could retry it.
+    pub(crate) is_send: bool,
     /// Set if the command was admitted in its sender's order, which happens only in a cluster.
     pub(crate) ticket: Option<Arc<Ticket>>,
     /// Whether it is a timer's command.

@@ -25,7 +25,7 @@ use crate::{
     runtime::{
         dispatch::await_reply,
         history::{RecordedEvent, Records, read, read_with_metadata, records},
-        mailbox::{EntityRegistry, Mailbox},
+        mailbox::{EntityRegistry, Mailbox, TELL_BACKLOG},
         remote_inspect,
         replica_cache::ReplicaRead,
         sending::{Destination, join_current_trace},
@@ -39,8 +39,6 @@ const CONFIRM_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a history waits for the local replica to catch up before it asks the owner. Capped at a
 /// quarter of the ask timeout.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(250);
-/// How many more tells than its mailbox holds a node keeps for one entity.
-const TELL_BACKLOG: usize = 1024;
 
 /// A reference to one entity, whether or not it is in memory. Cheap to clone.
 ///
@@ -191,9 +189,17 @@ impl<E: EventSourced> EntityRef<E> {
     where
         E: Handle<C>,
     {
+        self.tell_as(command, false)
+    }
+
+    /// Sends a `tell`, or the command of an effect's `send`.
+    pub(crate) fn tell_as<C: Command>(&self, command: C, is_send: bool) -> Result<(), AskError>
+    where
+        E: Handle<C>,
+    {
         check_known::<E, C>()?;
         self.admit()?;
-        let mut options = Options { is_tell: true, ..Options::default() };
+        let mut options = Options { is_tell: true, is_send, ..Options::default() };
         join_current_trace(&self.kind, &self.id, &mut options);
         let Some(router) = &self.kind.shared.router else {
             return Ok(self.kind.offer(&self.id, unattended::<E, C>(command, options))?);

@@ -15,6 +15,8 @@ commands! {
     struct AppendAfterZero(u32) -> ();
     /// Sends `Append` to the log `copy`. Only an even number is stored here too.
     struct Pass(u32) -> ();
+    /// Sends this many `Append`s to the log `copy`.
+    struct Flood(u32) -> ();
     struct Read -> Vec<u32>;
 }
 
@@ -24,7 +26,7 @@ impl EventSourced for Log {
     const KIND: &'static str = "log";
     type State = Vec<u32>;
     type Event = Logged;
-    type Commands = (Append, AppendAfterZero, Pass, Read);
+    type Commands = (Append, AppendAfterZero, Pass, Flood, Read);
 
     fn apply(state: &mut Vec<u32>, Logged::Appended { n }: &Logged) {
         state.push(*n);
@@ -46,6 +48,9 @@ handler!(Log, Pass, |_, it, _| {
         _ => Effect::nothing(),
     };
     effect.send::<Log, _>("copy", Append(it.0)).no_reply()
+});
+handler!(Log, Flood, |_, it, _| {
+    (0..it.0).fold(Effect::reply(()), |effect, n| effect.send::<Log, _>("copy", Append(n)))
 });
 handler!(Log, Read, |state, _, _| Effect::reply(state.clone()));
 
@@ -136,6 +141,33 @@ async fn tells_are_pipelined_and_wait_for_a_full_mailbox() {
     log(&three.nodes[1], "b").tell(Append(0)).unwrap();
     three.group.memory.release();
     assert_eq!(remote.ask(Read).await.unwrap(), up_to(told));
+    three.finish().await;
+}
+
+/// Cause: a `send` to a full mailbox waited only if its receiver was on another node. Consequence:
+/// whether a burst was lost depended on placement. Fix: it waits on the same node too.
+#[tokio::test(start_paused = true)]
+async fn sends_wait_for_a_full_mailbox_on_their_own_node() {
+    let settings = EntitySettings::default().mailbox(4);
+    let three = led_with(settings.clone()).await;
+    let standalone = World::new().builder().register(Log(settings)).start().await.unwrap();
+    for node in [&three.nodes[0], &standalone] {
+        log(node, "a").ask(Flood(100)).await.unwrap();
+        sleep(SECOND).await;
+        assert_eq!(log(node, "copy").ask(Read).await.unwrap(), up_to(100));
+    }
+    finish(standalone).await;
+    three.finish().await;
+}
+
+/// Cause: the delay between retries grew although tells were being executed. Consequence: a small
+/// mailbox took about a dozen remote tells per second. Fix: each result resets the delay.
+#[tokio::test(start_paused = true)]
+async fn small_mailbox_takes_tells_as_fast_as_it_empties() {
+    let three = led_with(EntitySettings::default().mailbox(4)).await;
+    let remote = log(&three.nodes[1], "a");
+    (0..500).for_each(|n| remote.tell(Append(n)).unwrap());
+    assert_eq!(remote.ask(Read).await.unwrap(), up_to(500));
     three.finish().await;
 }
 

@@ -71,6 +71,8 @@ use crate::{
 
 /// The queue capacity that an idle entity retains.
 const IDLE_CAPACITY: usize = 4;
+/// How many more tells than its mailbox holds a node keeps for one entity.
+pub(crate) const TELL_BACKLOG: usize = 1024;
 
 /// Makes an actor check the mailbox of its entity. A surplus one is harmless, so one that was meant
 /// for the actor's previous entity is too.
@@ -417,7 +419,9 @@ impl Mailbox {
             return Ok(());
         }
         let waiting = (self.load.load(Relaxed) as usize).saturating_sub(accepted_work);
-        if waiting >= limit {
+        // A `send` from another node would wait there.
+        let backlog = if envelope.options().is_send { TELL_BACKLOG } else { 0 };
+        if waiting >= limit.saturating_add(backlog) {
             return Err(AskError::Busy { entity: self.id.clone(), waiting });
         }
         let open =

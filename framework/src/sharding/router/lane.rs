@@ -114,6 +114,8 @@ enum Path {
 /// The state of a series of refusals and retries.
 struct Recovery {
     backoff: Backoff,
+    /// The most tells to send at the next retry, so that a full mailbox does not return them all.
+    window: usize,
     tried: TriedNodes,
     /// The time of the latest refusal or retry.
     last: Instant,
@@ -125,7 +127,8 @@ struct Recovery {
 
 impl Recovery {
     fn new(now: Instant) -> Self {
-        Self { backoff: BACKOFF, tried: TriedNodes::default(), last: now, served: now, begun: now }
+        let tried = TriedNodes::default();
+        Self { backoff: BACKOFF, window: usize::MAX, tried, last: now, served: now, begun: now }
     }
 }
 
@@ -369,7 +372,10 @@ impl Lane {
                 let (entity, command) = (&self.entity, tell.command.command.as_str());
                 tracing::warn!(%entity, command, %error, "command sent with `tell` failed");
             }
-            Ok(_) => self.served(state),
+            Ok(_) => {
+                state.recovery.backoff = BACKOFF;
+                self.served(state);
+            }
         }
     }
 
@@ -388,6 +394,10 @@ impl Lane {
         }
         match error {
             AskError::NotOwner { leader, .. } => self.router.learn(self.shard(), *leader),
+            AskError::Busy { waiting, .. } => {
+                state.recovery.window = (*waiting).max(1);
+                self.served(state);
+            }
             error if is_full(error) => self.served(state),
             _ => {}
         }
@@ -423,9 +433,12 @@ impl Lane {
         }
         // Later tells that are still on their way will be returned too. Earlier ones may be
         // stashed.
-        while let Some(first) = state.unsent.first_entry()
+        let mut window = state.recovery.window;
+        while window > 0
+            && let Some(first) = state.unsent.first_entry()
             && state.sent.last_key_value().is_none_or(|(last, _)| last < first.key())
         {
+            window -= 1;
             let (number, tell) = first.remove_entry();
             if let Some((tell, response)) = self.send(state, number, tell) {
                 self.settle(state, number, tell, response);

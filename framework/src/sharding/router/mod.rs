@@ -476,6 +476,7 @@ impl Router {
             deadline: (!is_tell).then_some(until),
             is_tell,
             ticket: None,
+            is_send: false,
             timer: false,
             from_client: is_client(from),
             origin,
