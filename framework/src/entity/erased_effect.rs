@@ -78,6 +78,13 @@ impl Options {
         self.ticket.as_ref().is_some_and(|ticket| ticket.revoked.load(SeqCst))
     }
 
+    /// Records that a `tell` goes back to its sender, which revokes the rest of its round.
+    pub(crate) fn note_return(&self) {
+        if let Some(ticket) = self.ticket.as_ref().filter(|_| self.is_tell) {
+            ticket.revoked.store(true, SeqCst);
+        }
+    }
+
     /// Records that the entity has refused the command, and continues with later ones.
     pub(crate) fn note_refusal(&self) {
         if let Some(ticket) = &self.ticket {

@@ -76,7 +76,7 @@ impl Mailbox {
     pub(crate) fn vacate_deposed(self: &Arc<Self>) {
         let mut inner = self.lock();
         let owned = self.check_owned();
-        let rejected = if owned.is_err() { mem::take(&mut inner.queue) } else { VecDeque::new() };
+        let rejected = if owned.is_err() { inner.return_queue() } else { VecDeque::new() };
         self.start_or_unregister(&mut inner);
         drop(inner);
         if let Err(error) = owned {
@@ -88,7 +88,7 @@ impl Mailbox {
     /// time. Returns whether one of them was a wakeup.
     pub(crate) fn vacate_rejecting(self: &Arc<Self>, error: &AskError) -> bool {
         let mut inner = self.lock();
-        let rejected = mem::take(&mut inner.queue);
+        let rejected = inner.return_queue();
         self.unregister(&mut inner);
         drop(inner);
         let was_woken = rejected.iter().any(|envelope| envelope.is_wake());
@@ -230,5 +230,14 @@ impl Mailbox {
         drop(inner);
         let error = self.kind.shared.closed_error().unwrap_or(AskError::ShuttingDown);
         self.reject_all(rejected, &error);
+    }
+}
+
+impl Inner {
+    /// Takes the queued commands, which are rejected after the lock is released. The next
+    /// incarnation must not handle their senders' later commands in the meantime.
+    fn return_queue(&mut self) -> VecDeque<BoxEnvelope> {
+        self.queue.iter().for_each(|envelope| envelope.options().note_return());
+        mem::take(&mut self.queue)
     }
 }
