@@ -139,7 +139,8 @@ fn check_all(seed: u64, tasks: u32) {
 
 #[test]
 fn small_crowd_keeps_the_invariants() {
-    check_all(0, 40);
+    run(0, async |world: World| share_permits((&world, 40), 4).await);
+    run(0, async |world: World| meet((&world, 40), 2).await);
 }
 
 mod slow {

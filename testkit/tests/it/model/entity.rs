@@ -143,8 +143,9 @@ impl EventSourced for Machine {
     }
 
     fn settings(&self) -> EntitySettings {
-        // Few attempts keep the runs short.
-        EntitySettings::default().snapshot_every(16).delivery_attempts(4)
+        // Few attempts keep the runs short. Callers would notice a restart delay after a panic.
+        let settings = EntitySettings::default().snapshot_every(16).delivery_attempts(4);
+        settings.restart_backoff(secs(1), secs(10))
     }
 }
 

@@ -186,7 +186,10 @@ mod slow {
             let finds =
                 |seed| sim().run(seed, planted).violation.is_some_and(|it| it.contains(symptom));
             let seed = (0..200).find(|seed| finds(*seed));
-            println!("{bug:?}: found by seed {}", seed.expect("the bug was not found"));
+            println!(
+                "{bug:?}: found by seed {}",
+                seed.unwrap_or_else(|| panic!("{bug:?} was not found"))
+            );
         }
     }
 }
