@@ -27,7 +27,8 @@ async fn pass(barrier: &Barrier, rounds: usize) {
     }
 }
 
-/// Returns the size of an entity's newest snapshot, and the number of events since the previous one.
+/// Returns the size of an entity's newest snapshot, and the number of events since the previous
+/// one.
 async fn newest_snapshot(world: &World, kind: &str) -> (usize, usize) {
     let entity = EntityId::new(kind, "a").unwrap();
     let load = async |seq| world.snapshots.load(&entity, Criteria::up_to(seq)).await.unwrap();
@@ -37,8 +38,8 @@ async fn newest_snapshot(world: &World, kind: &str) -> (usize, usize) {
 }
 
 /// Cause: all tenants and the application shared the ticket limit of the node's session, and one
-/// semaphore could reach it. Consequence: free locks could not be acquired. Fix: each tenant has its
-/// own session, and one name can take only a part of a session's tickets.
+/// semaphore could reach it. Consequence: free locks could not be acquired. Fix: each tenant has
+/// its own session, and one name can take only a part of a session's tickets.
 #[tokio::test(start_paused = true)]
 async fn ticket_limits_affect_only_their_name_and_tenant() {
     let (_, node) = one_shard().await;
@@ -61,8 +62,8 @@ async fn ticket_limits_affect_only_their_name_and_tenant() {
     assert_err!(free[2].try_acquire(NOW).await, CoordinationError::TooManyTickets { .. });
 }
 
-/// Cause: the mailbox was smaller than a semaphore, and `Busy` ended a wait. Consequence: a burst of
-/// tasks got errors although permits were free. Fix: the mailbox is larger, and waiters retry.
+/// Cause: the mailbox was smaller than a semaphore, and `Busy` ended a wait. Consequence: a burst
+/// of tasks got errors although permits were free. Fix: the mailbox is larger, and waiters retry.
 #[tokio::test(start_paused = true)]
 async fn bursts_are_not_rejected() {
     async fn burst<T>(

@@ -32,8 +32,8 @@ const MAX_ABANDONED: usize = 4096;
 const RETENTION_FACTOR: u32 = 4;
 /// How long an ended session is remembered at least, so that a delayed renewal does not revive it.
 const ENDED_RETENTION: Duration = Duration::from_secs(60);
-/// The maximum number of remembered leases that are over. An expired lease holds nothing, whether or
-/// not it is remembered. Forgetting an ended session can only delay the release of its holdings.
+/// The maximum number of remembered leases that are over. An expired lease holds nothing, whether
+/// or not it is remembered. Forgetting an ended session can only delay the release of its holdings.
 const MAX_TOMBSTONES: usize = 65_536;
 /// The number of recent changes to leases that are kept. An entity that has missed more checks all
 /// of its tickets.

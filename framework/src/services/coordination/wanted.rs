@@ -34,8 +34,8 @@ pub(super) struct TicketGuard {
 }
 
 impl Inner {
-    /// Issues a ticket for an entity and includes it in renewals. Fails if the session has reached a
-    /// ticket limit.
+    /// Issues a ticket for an entity and includes it in renewals. Fails if the session has reached
+    /// a ticket limit.
     pub(super) fn want(
         self: &Arc<Self>,
         shard: ShardId,

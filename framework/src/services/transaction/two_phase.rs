@@ -270,7 +270,7 @@ async fn open(
             known.floor.fetch_max(floor, Relaxed);
             Ok(Verdict::Aborted)
         }
-        // Its snapshots are lost. That must not stop the shard's transactions for good.
+        // Its snapshots are lost. That must not stop the shard's transactions permanently.
         Err(AskError::Quarantined { .. }) => {
             known.generation.fetch_add(1, Relaxed);
             Ok(Verdict::Aborted)
