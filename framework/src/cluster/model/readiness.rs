@@ -47,13 +47,6 @@ pub enum NotReady {
     /// is ever in this state, so a cluster whose disks are all full still serves reads.
     #[error("the node's disk is full")]
     DiskFull,
-    /// The node's [site](crate::site) rejects commands until it has confirmed its role with the
-    /// other sites. If this lasts, the site's settings conflict with its data or with another site.
-    #[error("the site has no confirmed role; if that lasts, see `duractor site status`")]
-    SiteUnconfirmed,
-    /// The node's site is [fenced](crate::site::SiteRole::Fenced).
-    #[error("the site is fenced, because another site is the primary; see `duractor site status`")]
-    SiteFenced,
     /// The configuration asks for a component that the program has not started.
     #[error(
         "{setting} is set, but the program has not started {component}; start the node with \
@@ -66,6 +59,13 @@ pub enum NotReady {
         /// The component, in words.
         component: &'static str,
     },
+    /// The node's [site](crate::site) rejects commands until it has confirmed its role with the
+    /// other sites. If this lasts, the site's settings conflict with its data or with another site.
+    #[error("the site has no confirmed role; if that lasts, see `duractor site status`")]
+    SiteUnconfirmed,
+    /// The node's site is [fenced](crate::site::SiteRole::Fenced).
+    #[error("the site is fenced, because another site is the primary; see `duractor site status`")]
+    SiteFenced,
 }
 
 fn list(shards: &[ShardId]) -> String {
