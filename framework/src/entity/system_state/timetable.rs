@@ -49,6 +49,11 @@ impl Timetable {
         later.next().map(|((due, _), _)| *due)
     }
 
+    /// Returns whether an item that is not committed yet is due before `time`.
+    pub(crate) fn has_uncommitted_before(&self, committed: u64, time: Timestamp) -> bool {
+        self.by_revision.range((Excluded(committed), Unbounded)).any(|(_, slot)| (**slot).0 < time)
+    }
+
     /// Returns the items that are due and committed now, but were not at the cursor, and advances
     /// the cursor. An item may be listed twice. It is missed if it was moved to before the cursor
     /// without a new revision.

@@ -432,8 +432,10 @@ impl Incarnation {
         inner.overdue.extend(reminders.timetable().newly_due(cursor, committed, now));
         inner.awaited = inner.awaited.filter(|id| reminders.get(*id).is_some());
         while inner.awaited.is_none()
-            && let Some((_, id)) = inner.overdue.pop_first()
+            && let Some(&(due, id)) = inner.overdue.first()
+            && !reminders.timetable().has_uncommitted_before(committed, due)
         {
+            inner.overdue.pop_first();
             let work_item = WorkItem::Reminder(id);
             let is_started =
                 inner.running.contains_key(&work_item) || inner.left.contains(&work_item);

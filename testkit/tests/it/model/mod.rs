@@ -160,6 +160,13 @@ fn programs_behave_as_the_model() {
     sim().seeds(4).test("model::programs_behave_as_the_model", script);
 }
 
+/// Cause: a reminder fired while one that was due earlier still waited for its commit. Consequence:
+/// they ran out of order. Fix: it waits for that commit.
+#[test]
+fn reminder_waits_for_an_earlier_one_that_is_not_committed() {
+    passes(sim(), 392, script);
+}
+
 mod slow {
     use duractor::planted::{Defect, plant_defect};
 
