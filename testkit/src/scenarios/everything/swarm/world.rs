@@ -205,8 +205,14 @@ impl World {
         self.halt();
         leave_out(true);
         self.resume().await?;
-        // A program has some time to start its components after the first probe.
-        let _ = self.ask(async |node| node.readiness()).await;
+        // A program has some time to start its components after the first probe that succeeds. A
+        // site confirms its role before that.
+        for _ in 0..100 {
+            if self.ask(async |node| node.readiness()).await.is_ok() {
+                break;
+            }
+            sleep(Duration::from_millis(100)).await;
+        }
         sleep(Duration::from_secs(10)).await;
         let is_ready = self.ask(async |node| node.readiness()).await.is_ok();
         self.halt();
