@@ -145,8 +145,12 @@ async fn await_idle(world: &World, shared: &Shared) {
         sleep(millis(1_300)).await;
         for key in KEYS {
             let entity = world.node(1).unwrap().entity::<Machine>(key).unwrap();
-            let work = entity.pending_work().await;
-            if !work.is_ok_and(|it| it.deliveries.is_empty() && it.reminders.is_empty()) {
+            let Ok(work) = entity.pending_work().await else { return false };
+            // A command that was unstashed last may have set this after the first step.
+            if work.reminders.iter().any(|it| it.due.since(world.now()) > DISTANT / 2) {
+                world.advance_wall_clock(2 * DISTANT);
+            }
+            if !work.deliveries.is_empty() || !work.reminders.is_empty() {
                 return false;
             }
         }
