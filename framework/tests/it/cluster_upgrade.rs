@@ -90,20 +90,6 @@ async fn sent_to_an_older_node(older: &str, newer: &str) -> (i64, u64) {
     (letters, dead)
 }
 
-/// Cause: a command unknown to a node counted as rejected by its receiver. Consequence: a newer
-/// release's delivery was dead-lettered if the upgrade took longer than about two minutes. Fix: the
-/// delivery waits for as long as the members run different releases.
-#[tokio::test(start_paused = true)]
-async fn delivery_waits_for_release_that_knows_it() {
-    assert_eq!(sent_to_an_older_node("1.0.0", "1.1.0").await, (1, 0));
-}
-
-/// If all members run the same release, the sender learns that the delivery cannot be handled.
-#[tokio::test(start_paused = true)]
-async fn delivery_unknown_to_every_release_is_dead_lettered() {
-    assert_eq!(sent_to_an_older_node("1.0.0", "1.0.0").await, (0, 1));
-}
-
 #[tokio::test(start_paused = true)]
 async fn replication_factor_is_fixed_while_a_member_has_an_older_release() {
     let (place, mut clusters) = new_cluster(1, 3).await;
@@ -154,5 +140,25 @@ async fn new_cluster_has_its_level_from_the_start() {
         node.check_level(5).unwrap();
         finish(node).await;
         stop_all(clusters).await;
+    }
+}
+
+mod slow {
+    use super::*;
+
+    /// Cause: a command unknown to a node counted as rejected by its receiver. Consequence: a newer
+    /// release's delivery was dead-lettered if the upgrade took longer than about two minutes. Fix:
+    /// the delivery waits for as long as the members run different releases.
+    #[tokio::test(start_paused = true)]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn delivery_waits_for_release_that_knows_it() {
+        assert_eq!(sent_to_an_older_node("1.0.0", "1.1.0").await, (1, 0));
+    }
+
+    /// If all members run the same release, the sender learns that the delivery cannot be handled.
+    #[tokio::test(start_paused = true)]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn delivery_unknown_to_every_release_is_dead_lettered() {
+        assert_eq!(sent_to_an_older_node("1.0.0", "1.0.0").await, (0, 1));
     }
 }
