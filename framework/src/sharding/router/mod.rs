@@ -8,7 +8,7 @@
 //! ```
 //!
 //! If there is no link to the leader, [a third node](relay) relays the command. Commands sent
-//! with `tell`, and asks that follow them, take a [lane] that keeps their order.
+//! with `tell`, and asks that follow them, take a [queue](tells) that keeps their order.
 //!
 //! A frame arrives at most once, and a command lost with its link has an unknown outcome.
 //! [`RetryState`] decides whether to retry. It ensures that an error never claims that nothing
@@ -17,12 +17,12 @@
 mod batches;
 mod client_access;
 mod deferred_replies;
-mod lane;
 mod presence;
 mod relay;
 mod retry;
 mod route;
 mod sequencer;
+mod tells;
 mod wire;
 
 #[cfg(feature = "fuzzing")]
@@ -53,18 +53,18 @@ use tokio::{
 use self::{
     batches::{Batches, Purpose},
     deferred_replies::RETRY_INTERVAL,
-    lane::Lanes,
     presence::Presence,
     relay::{mark, unmark},
     retry::{Next, RetryState},
     sequencer::Sequences,
+    tells::TellQueues,
     wire::{Ask, ErrorDetail, Frame, Place, Sender},
 };
 pub(crate) use self::{
     client_access::{ClientAccess, ClientCommands},
     deferred_replies::{DeferredReplies, class_of},
-    lane::{Behind, Precondition},
     route::{Route, decode_remote_reply},
+    tells::{Behind, Precondition},
 };
 use crate::{
     codec::command::Command,
@@ -172,7 +172,7 @@ pub(crate) struct Router {
     leaders: Vec<AtomicU64>,
     /// The members on which each shard should be placed, its preferred leader first.
     replicas: Mutex<Vec<Vec<Member>>>,
-    lanes: Lanes,
+    tells: TellQueues,
     sequences: Mutex<Sequences>,
     presence: Presence,
     /// The number of sessions that have started.
@@ -200,7 +200,7 @@ impl Router {
             host: OnceLock::new(),
             pending: PendingRequests::new(random),
             leaders: (0..MAX_SHARDS).map(|_| AtomicU64::new(0)).collect(),
-            lanes: Lanes::new(random),
+            tells: TellQueues::new(random),
             sequences: Mutex::default(),
             presence: Presence::default(),
             sessions: AtomicU64::new(0),
@@ -465,7 +465,7 @@ impl Router {
         let is_delivery = origin.is_some();
         let place = ask.place;
         let is_tell = place.is_some_and(|place| place.is_tell);
-        // An ordered command that this node has admitted must go back to its lane, not to a relay.
+        // An ordered command that this node has admitted must go back to its queue, not to a relay.
         let elsewhere = place.and_then(|_| host.check_owner(shard).err());
         let pass_on = pass_on && (place.is_none() || elsewhere.is_some());
         let options = Options {

@@ -1,4 +1,4 @@
-//! The owner's side of ordered commands: admitting a [lane](super::lane)'s commands in their order.
+//! The owner's side of ordered commands: admitting a [queue](super::tells)'s commands in their order.
 //!
 //! A tell is admitted only if all earlier tells of its round were. If a mailbox gives an admitted
 //! tell back, its round is revoked, so that no later command runs before the tell is sent again.

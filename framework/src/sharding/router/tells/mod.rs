@@ -1,10 +1,12 @@
 //! The sender's side of ordered commands: one queue for each entity with unfinished tells.
 //!
-//! A lane keeps each `tell` until its result arrives. It sends them in *rounds*: a round has one
+//! A queue keeps each `tell` until its result arrives. It sends them in *rounds*: a round has one
 //! path to the owner and numbers its tells, and the owner's [sequencer](super::sequencer) accepts
 //! them only in that order. A tell that is *returned* has had no effect and is sent again, before
 //! all later ones. The path changes only when no tell is left on the old one. A tell with an
 //! unknown outcome is never sent again.
+
+mod behind;
 
 use std::{
     collections::BTreeMap,
@@ -18,16 +20,15 @@ use std::{
 
 use bytes::Bytes;
 use dashmap::DashMap;
-use duractor_journal::{
-    CommitStatus, EntityId, Member, ShardId, transport::ProtocolVersion, wait::Boxed,
-};
+use duractor_journal::{CommitStatus, EntityId, Member, ShardId, transport::ProtocolVersion};
 use futures_util::{FutureExt, future::BoxFuture};
 use tokio::{
     sync::Notify,
     task::unconstrained,
-    time::{Instant, sleep, timeout_at},
+    time::{Instant, sleep},
 };
 
+pub(crate) use self::behind::Behind;
 use super::{
     InboundCommand, MAX_WAITING, Outgoing, OwnedCommand, Router, TriedNodes,
     retry::BACKOFF,
@@ -38,13 +39,13 @@ use crate::{
     entity::{envelope::RemoteReply, error::AskError},
     support::{
         locks::lock,
-        task::{AbortOnDrop, Backoff, deadline, until},
+        task::{AbortOnDrop, Backoff, deadline},
     },
 };
 
 /// The time without a refusal after which the next one starts a new [`Recovery`].
 const CALM: Duration = Duration::from_secs(1);
-/// How long a lane that is being refused waits for the results of its other tells. An owner returns
+/// How long a queue that is being refused waits for the results of its other tells. An owner returns
 /// them within about a second, so after this time their frames must have been lost.
 const RESULT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long tells wait for a node that accepts them.
@@ -62,24 +63,24 @@ pub(crate) type Precondition =
 type Response = Result<(Member, Bytes), AskError>;
 type Attempt = BoxFuture<'static, Response>;
 
-/// A node's lanes.
-pub(super) struct Lanes {
+/// A node's queues.
+pub(super) struct TellQueues {
     /// The random number by which owners recognize this process.
     sender: u64,
-    /// Used for lookups only. A lane lives as long as a task uses it.
-    by_entity: DashMap<EntityId, Weak<Lane>>,
+    /// Used for lookups only. A queue lives as long as a task uses it.
+    by_entity: DashMap<EntityId, Weak<TellQueue>>,
     /// The number of unfinished tells.
-    tells: AtomicUsize,
+    unfinished: AtomicUsize,
     rounds: AtomicU64,
 }
 
-impl Lanes {
+impl TellQueues {
     pub(super) fn new(sender: u64) -> Self {
-        Self { sender, by_entity: DashMap::new(), tells: 0.into(), rounds: 1.into() }
+        Self { sender, by_entity: DashMap::new(), unfinished: 0.into(), rounds: 1.into() }
     }
 }
 
-struct Lane {
+struct TellQueue {
     router: Arc<Router>,
     entity: EntityId,
     state: Mutex<State>,
@@ -145,7 +146,7 @@ struct Counted(Arc<Router>);
 
 impl Drop for Counted {
     fn drop(&mut self) {
-        self.0.lanes.tells.fetch_sub(1, Relaxed);
+        self.0.tells.unfinished.fetch_sub(1, Relaxed);
     }
 }
 
@@ -166,11 +167,11 @@ impl Router {
         let _runtime = self.runtime.enter();
         let tell =
             Tell { _counted: self.count()?, command: outgoing.into(), precondition, index: 0 };
-        let lane = self.lane(outgoing.entity);
-        let state = &mut *lock(&lane.state);
+        let queue = self.queue(outgoing.entity);
+        let state = &mut *lock(&queue.state);
         let waiting = state.unsent.len() + state.sent.len();
         if waiting >= limit.min(MAX_WAITING / 2) {
-            return Err(AskError::Busy { entity: lane.entity.clone(), waiting });
+            return Err(AskError::Busy { entity: queue.entity.clone(), waiting });
         }
         let number = state.told;
         state.told += 1;
@@ -179,10 +180,10 @@ impl Router {
             return Ok(());
         }
         if state.sent.is_empty() {
-            let path = lane.find_owner(&mut TriedNodes::default());
-            lane.begin_round(state, path);
+            let path = queue.find_owner(&mut TriedNodes::default());
+            queue.begin_round(state, path);
         }
-        match lane.send(state, number, tell) {
+        match queue.send(state, number, tell) {
             Some((tell, Err(error)))
                 if !is_moving(&error) && error.commit_status() == CommitStatus::None =>
             {
@@ -191,31 +192,16 @@ impl Router {
                 }
                 return Err(error);
             }
-            Some((tell, response)) => lane.settle(state, number, tell, response),
+            Some((tell, response)) => queue.settle(state, number, tell, response),
             None => {}
         }
         Ok(())
     }
 
-    /// Returns the means to send an ask after this node's unfinished tells to its entity, if there
-    /// are any. If this node runs the entity, the command is normally enqueued immediately.
-    pub(crate) fn behind(&self, outgoing: &Outgoing<'_>, until: Instant) -> Option<Box<Behind>> {
-        if self.lanes.tells.load(Relaxed) == 0 {
-            return None;
-        }
-        let lane = self.lanes.by_entity.get(outgoing.entity)?.upgrade()?;
-        let (told, command) = (lock(&lane.state).told, OwnedCommand::from(outgoing));
-        let first = match lane.follow(told, &command, until) {
-            Some(None) => return None,
-            first => first.flatten(),
-        };
-        Some(Box::new(Behind { lane, told, command, until, first }))
-    }
-
     /// Waits until this node's tells have finished, for at most [`FLUSH_TIMEOUT`].
     pub(crate) async fn flush(&self) {
         let until = deadline(FLUSH_TIMEOUT);
-        while self.lanes.tells.load(Relaxed) > 0 && Instant::now() < until {
+        while self.tells.unfinished.load(Relaxed) > 0 && Instant::now() < until {
             sleep(FLUSH_INTERVAL).await;
         }
     }
@@ -223,17 +209,17 @@ impl Router {
     /// Reserves capacity for a tell. Their senders get no backpressure from an unavailable cluster,
     /// and would otherwise exhaust memory.
     fn count(self: &Arc<Self>) -> Result<Counted, AskError> {
-        let open = self.lanes.tells.fetch_add(1, Relaxed);
+        let open = self.tells.unfinished.fetch_add(1, Relaxed);
         let counted = Counted(self.clone());
         if open < MAX_WAITING { Ok(counted) } else { Err(AskError::NodeBusy { open: open as u64 }) }
     }
 
-    fn lane(self: &Arc<Self>, entity: &EntityId) -> Arc<Lane> {
-        let mut entry = self.lanes.by_entity.entry(entity.clone()).or_default();
+    fn queue(self: &Arc<Self>, entity: &EntityId) -> Arc<TellQueue> {
+        let mut entry = self.tells.by_entity.entry(entity.clone()).or_default();
         if !planted!(TellOvertakes)
-            && let Some(lane) = entry.upgrade()
+            && let Some(queue) = entry.upgrade()
         {
-            return lane;
+            return queue;
         }
         let state = Mutex::new(State {
             told: 0,
@@ -246,19 +232,19 @@ impl Router {
             recovery: Recovery::new(Instant::now()),
         });
         let (router, entity) = (self.clone(), entity.clone());
-        let lane = Arc::new(Lane { router, entity, state, resumed: Notify::new() });
-        *entry = Arc::downgrade(&lane);
-        lane
+        let queue = Arc::new(TellQueue { router, entity, state, resumed: Notify::new() });
+        *entry = Arc::downgrade(&queue);
+        queue
     }
 }
 
-impl Drop for Lane {
+impl Drop for TellQueue {
     fn drop(&mut self) {
-        self.router.lanes.by_entity.remove_if(&self.entity, |_, lane| lane.strong_count() == 0);
+        self.router.tells.by_entity.remove_if(&self.entity, |_, queue| queue.strong_count() == 0);
     }
 }
 
-impl Lane {
+impl TellQueue {
     fn shard(&self) -> ShardId {
         self.router.map.of(&self.entity)
     }
@@ -283,14 +269,14 @@ impl Lane {
     }
 
     fn begin_round(&self, state: &mut State, path: Path) {
-        state.round = self.router.lanes.rounds.fetch_add(1, Relaxed);
+        state.round = self.router.tells.rounds.fetch_add(1, Relaxed);
         (state.path, state.next, state.recovery.begun) = (path, 0, Instant::now());
     }
 
     /// Starts an attempt at the round's next place. One on another node is sent by its first poll.
     fn attempt(&self, state: &State, command: &OwnedCommand, until: Instant) -> Attempt {
         let (router, command) = (self.router.clone(), command.clone());
-        let (sender, is_tell) = (router.lanes.sender, command.options.is_tell);
+        let (sender, is_tell) = (router.tells.sender, command.options.is_tell);
         let place = Place { sender, round: state.round, index: state.next, is_tell };
         match (state.path, self.router.host.get()) {
             (Path::Direct(to) | Path::Relayed(to), _) => {
@@ -341,12 +327,12 @@ impl Lane {
         if let Some(response) = unconstrained(&mut attempt).now_or_never() {
             return Some((tell, response));
         }
-        let lane = self.clone();
+        let queue = self.clone();
         let wait = async move {
             let response = attempt.await;
-            let state = &mut *lock(&lane.state);
+            let state = &mut *lock(&queue.state);
             if state.sent.remove(&number).is_some() {
-                lane.settle(state, number, tell, response);
+                queue.settle(state, number, tell, response);
             }
         };
         state.sent.insert(number, AbortOnDrop::new(&self.router.runtime.spawn(wait.boxed())));
@@ -386,7 +372,7 @@ impl Lane {
         }
     }
 
-    /// Records that a command was not accepted, and makes sure that a task resumes the lane.
+    /// Records that a command was not accepted, and makes sure that a task resumes the queue.
     fn refused(self: &Arc<Self>, state: &mut State, error: &AskError) {
         let now = Instant::now();
         if now > mem::replace(&mut state.recovery.last, now) + CALM {
@@ -402,12 +388,12 @@ impl Lane {
             _ => {}
         }
         if !mem::replace(&mut state.is_retrying, true) {
-            let (lane, mut delay) = (self.clone(), Some(state.recovery.backoff.advance()));
+            let (queue, mut delay) = (self.clone(), Some(state.recovery.backoff.advance()));
             let retry = async move {
                 while let Some(after) = delay {
                     sleep(after).await;
-                    delay = lane.resume();
-                    lane.resumed.notify_waiters();
+                    delay = queue.resume();
+                    queue.resumed.notify_waiters();
                 }
             };
             self.router.runtime.spawn(retry.boxed());
@@ -456,58 +442,6 @@ impl Lane {
             let entity = &self.entity;
             tracing::warn!(%entity, commands, reason, "gave up on commands sent with `tell`");
         }
-    }
-
-    /// Starts an attempt behind the first `told` tells. Returns `None` while one of them is unsent,
-    /// and `Some(None)` if all have finished.
-    fn follow(&self, told: u64, command: &OwnedCommand, until: Instant) -> Option<Option<Attempt>> {
-        let state = lock(&self.state);
-        if state.unsent.range(..told).next().is_some() {
-            return None;
-        }
-        Some(state.sent.range(..told).next().map(|_| self.attempt(&state, command, until)))
-    }
-}
-
-/// An ask that must not overtake the tells that were unfinished when it was made.
-pub(crate) struct Behind {
-    lane: Arc<Lane>,
-    /// The number of the first later tell.
-    told: u64,
-    command: OwnedCommand,
-    until: Instant,
-    first: Option<Attempt>,
-}
-
-impl Behind {
-    /// Makes an attempt on the path of those tells. Returns `None` once they have all finished, and
-    /// the ask can take any route.
-    #[inline(never)]
-    pub(crate) fn attempt(&mut self) -> Boxed<'_, Option<Response>> {
-        let first = self.first.take();
-        let (lane, told, command, deadline) = (&self.lane, self.told, &self.command, self.until);
-        Boxed::new(async move {
-            let attempt = match first {
-                Some(first) => first,
-                None => {
-                    let next = until(&lane.resumed, || lane.follow(told, command, deadline));
-                    let Ok(next) = timeout_at(deadline, next).await else {
-                        let reason = "earlier commands sent with `tell` have not been accepted yet";
-                        return Some(Err(AskError::unavailable(lane.shard(), reason)));
-                    };
-                    next?
-                }
-            };
-            let Ok(response) = timeout_at(deadline, attempt).await else {
-                return Some(Err(AskError::Timeout { entity: lane.entity.clone() }));
-            };
-            match &response {
-                Ok(_) => lane.served(&mut lock(&lane.state)),
-                Err(error) if is_moving(error) => lane.refused(&mut lock(&lane.state), error),
-                Err(_) => {}
-            }
-            Some(response)
-        })
     }
 }
 
