@@ -587,7 +587,7 @@ impl SideEffectContext {
     /// # Errors
     ///
     /// Fails like [`Node::entity`](crate::Node::entity), or with [`AskError::ShuttingDown`] if the
-    /// node has been dropped.
+    /// node has shut down and been dropped.
     pub fn entity<E: EventSourced>(&self, key: &str) -> Result<EntityRef<E>, AskError> {
         let kinds = self.kinds.upgrade().ok_or(AskError::ShuttingDown)?;
         EntityRef::find_in(&kinds, &self.tenant(), key)

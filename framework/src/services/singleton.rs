@@ -345,7 +345,7 @@ impl Singleton {
     ///
     /// # Errors
     ///
-    /// Returns [`AskError::ShuttingDown`] if the node has been dropped.
+    /// Returns [`AskError::ShuttingDown`] if the node has shut down and been dropped.
     pub(crate) fn now(&self) -> Result<Timestamp, AskError> {
         let shared = self.shared.upgrade().ok_or(AskError::ShuttingDown)?;
         Ok(shared.env.clock.now())
@@ -381,7 +381,7 @@ impl Singleton {
     ///
     /// # Errors
     ///
-    /// Returns [`AskError::ShuttingDown`] if the node has been dropped.
+    /// Returns [`AskError::ShuttingDown`] if the node has shut down and been dropped.
     pub(crate) fn node(&self) -> Result<Arc<NodeContext>, AskError> {
         self.shared.upgrade().ok_or(AskError::ShuttingDown)
     }
@@ -391,7 +391,7 @@ impl Singleton {
     /// # Errors
     ///
     /// Fails like [`Node::entity`](crate::Node::entity), or with [`AskError::ShuttingDown`] if the
-    /// node has been dropped.
+    /// node has shut down and been dropped.
     pub fn entity<E: EventSourced>(&self, key: &str) -> Result<EntityRef<E>, AskError> {
         self.entity_in(&Tenant::DEFAULT, key)
     }

@@ -101,7 +101,7 @@ impl Singleton {
     ///
     /// # Errors
     ///
-    /// Returns [`AskError::ShuttingDown`] if the node has been dropped.
+    /// Returns [`AskError::ShuttingDown`] if the node has shut down and been dropped.
     pub fn singleton_actor<A: SingletonActor>(&self) -> Result<SingletonRef<A>, AskError> {
         self.node().map(SingletonRef::new)
     }
