@@ -144,6 +144,26 @@ async fn tells_are_pipelined_and_wait_for_a_full_mailbox() {
     three.finish().await;
 }
 
+/// Cause: a transaction's steps go to the head of a mailbox. Consequence: they overtook their
+/// sender's tells. Fix: a transaction first waits for an empty command that follows those tells.
+#[tokio::test(start_paused = true)]
+async fn transaction_follows_earlier_tells_unless_they_are_stashed() {
+    let three = led().await;
+    let standalone = World::new().builder().register(Log(EntitySettings::default()));
+    let standalone = standalone.start().await.unwrap();
+    for (key, node) in [("a", &three.nodes[0]), ("b", &three.nodes[1]), ("c", &standalone)] {
+        let log = log(node, key);
+        log.tell(AppendAfterZero(99)).unwrap();
+        (1..50).for_each(|n| log.tell(Append(n)).unwrap());
+        let mut transaction = node.transaction();
+        let seen = transaction.ask(&log, Read);
+        assert_eq!(transaction.run().await.unwrap().reply(&seen).unwrap(), up_to(50)[1..]);
+        log.ask(Append(0)).await.unwrap();
+    }
+    finish(standalone).await;
+    three.finish().await;
+}
+
 /// Cause: a `send` to a full mailbox waited only if its receiver was on another node. Consequence:
 /// whether a burst was lost depended on placement. Fix: it waits on the same node too.
 #[tokio::test(start_paused = true)]

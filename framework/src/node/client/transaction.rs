@@ -11,7 +11,10 @@ use crate::{
     entity::{effect::Handle, error::AskError, metadata::Metadata, txn::Part},
     services::{
         batch::AskBatch,
-        transaction::{ReplyKey, TransactionError, TransactionReplies, check_owner, remote::Plan},
+        transaction::{
+            ReplyKey, TransactionError, TransactionReplies, check_owner, earlier_tells::Sender,
+            remote::Plan,
+        },
     },
     support::task::deadline,
 };
@@ -58,6 +61,7 @@ impl Client {
                     }
                 })?;
             }
+            plan.follow_tells(Sender::Client(&inner.router), until).await?;
             plan.send(&inner.router, &closed).await
         })
     }

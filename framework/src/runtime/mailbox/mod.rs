@@ -565,6 +565,10 @@ impl Mailbox {
         matches!(phase, Phase::Starting) || phase.has_state()
     }
 
+    pub(crate) fn has_queued_tell(&self) -> bool {
+        self.lock().queue.iter().rev().any(|envelope| envelope.options().is_tell)
+    }
+
     /// Asks the actor to passivate if it is idle.
     pub(crate) fn request_passivation(self: &Arc<Self>) {
         if self.drop_if_hibernated() {

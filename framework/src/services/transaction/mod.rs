@@ -2,6 +2,7 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | [`earlier_tells`] | waiting for the sender's earlier tells |
 //! | [`error`] | transaction errors |
 //! | [`remote`] | the transactions of clients, which a node drives for them |
 //! | [`single_shard`] | single-shard transactions: one log entry, written by the shard's owner |
@@ -10,6 +11,7 @@
 //! The entity side is in `state_machine/transact.rs` and `actor/txn_lock.rs`, and the protocol
 //! messages are in `txn/`. See `docs/guides/transactions.md` for guarantees and limits.
 
+pub(crate) mod earlier_tells;
 mod error;
 pub(crate) mod remote;
 mod single_shard;
@@ -27,7 +29,10 @@ use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_128;
 
 pub use self::error::{TransactionError, Veto};
-use self::remote::Plan;
+use self::{
+    earlier_tells::{Follow, Sender},
+    remote::Plan,
+};
 use crate::{
     codec::{
         CodecError,
@@ -45,6 +50,7 @@ use crate::{
         inbound::RateLimit,
         node_context::NodeContext,
         service::{Declarations, Service},
+        system_commands::SystemCommand,
     },
     sharding::router::ClientAccess,
     support::task::{Backoff, deadline},
@@ -261,7 +267,7 @@ impl Transaction {
         self.without_retries()
     }
 
-    /// Executes the transaction.
+    /// Executes the transaction, after this node's earlier tells to its entities.
     ///
     /// If this future is dropped, an attempt that has started still runs to completion, but no
     /// further attempt is made.
@@ -293,6 +299,7 @@ impl Transaction {
         self.plan.metadata.join_current_trace(self.shared.tracer.as_ref());
         let deadline = deadline(self.plan.timeout);
         let shared = self.shared;
+        self.plan.follow_tells(Sender::Node(&shared), deadline).await?;
         let parts = Arc::<[Part]>::from(self.plan.parts);
         let id = self.plan.request_id.map(|id| transaction_key(&id, &parts));
         let mut backoff = BACKOFF;
@@ -478,6 +485,13 @@ impl Service for TransactionService {
             ClientAccess::ApplicationEntities,
             RateLimit::Exempt,
             Box::new(remote::inbound),
+        );
+        let follow = Box::new(earlier_tells::inbound);
+        node.raw_command(
+            Follow::NAME,
+            ClientAccess::ApplicationEntities,
+            RateLimit::Exempt,
+            follow,
         );
         let together = Box::new(single_shard::inbound);
         node.raw_command(DoTogether::NAME, ClientAccess::Denied, RateLimit::Counted, together);
