@@ -1,13 +1,18 @@
 //! Deliveries between diaries. Every state that is read must have each at most once, and only if
-//! it was sent; a state counts as settled once it has them all.
+//! it was sent; a state counts as settled once it has them all. [Tells](tells) run beside them.
 
-use super::super::prelude::*;
+use super::{super::prelude::*, tells};
 
 pub(crate) struct Deliveries;
 
 impl Feature for Deliveries {
-    fn work<'a>(&'a self, swarm: &'a Swarm, rng: Rng) -> Step<'a> {
-        Box::pin(async move {
+    fn register(&self, _: &World, _: &Process, builder: NodeBuilder) -> NodeBuilder {
+        tells::register(builder)
+    }
+
+    fn work<'a>(&'a self, swarm: &'a Swarm, mut rng: Rng) -> Step<'a> {
+        let bursts = tells::send_bursts(swarm, rng.fork());
+        let deliveries = async move {
             let mut client = Client::new(swarm, rng);
             while client.pause(1).await {
                 let from = client.diary(None);
@@ -16,12 +21,13 @@ impl Feature for Deliveries {
                 client.add(from, |write| Entry::Sent { write, from, to }).await;
             }
             Ok(())
-        })
+        };
+        Box::pin(async { futures_util::try_join!(deliveries, bursts).map(drop) })
     }
 
     fn check<'a>(&'a self, swarm: &'a Swarm, _: Rng) -> Step<'a> {
         let is_delivery = |entry| matches!(entry, Entry::Sent { .. } | Entry::Took { .. });
         swarm.run.acted(Name::Deliveries, swarm.contents().having(is_delivery));
-        Box::pin(async { Ok(()) })
+        Box::pin(tells::check(swarm))
     }
 }

@@ -15,6 +15,7 @@ mod restores;
 mod restoring;
 mod sites;
 mod splits;
+mod tells;
 mod tenants;
 mod tier;
 mod transactions;
