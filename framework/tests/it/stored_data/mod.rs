@@ -4,6 +4,7 @@
 
 mod app;
 mod archive;
+mod coordinators;
 mod growing;
 mod pairs;
 mod split;

@@ -11,7 +11,7 @@ use super::{
         Account, App, Counter, DEPOSITS, Deposit, INCREMENTS, Increment, Mode, SEGMENT_BYTES,
         SHARDS, StartWork, TIMEOUT, request_id,
     },
-    archive, assert_has_sealed_and_active_files, member_dir, pairs, shut_down, work,
+    archive, assert_has_sealed_and_active_files, coordinators, member_dir, pairs, shut_down, work,
 };
 
 #[tokio::test]
@@ -28,6 +28,7 @@ async fn write_fixture() {
     save(format!("{prefix}-work.bin"), work::write).await;
     save(format!("{prefix}-mirror.bin"), pairs::write_mirror).await;
     save(format!("{prefix}-witness.bin"), pairs::write_witness).await;
+    save(format!("{prefix}-coordinators.bin"), coordinators::write).await;
 }
 
 /// Writes a fixture, unless its file has contents already.
