@@ -291,6 +291,7 @@ pub mod __private {
     pub use crate::codec::{
         Decoder, Encoder,
         declare::CommandLayout,
+        digest::{Canonical, Failed},
         event::upcast,
         shape::layout::{Field, Fields, Layout, Style},
         unknown,

@@ -43,6 +43,7 @@ pub(crate) fn derive(input: &DeriveInput) -> Result<TokenStream> {
     let History { name, newest, .. } = &history;
     let pattern = fields.pattern(&constructor);
     let encode = fields.encode();
+    let canonical = fields.canonical();
     let layouts = history.layouts(Some(fields.describe()));
     let decode = fields.decode(&constructor);
     let decode_old = decode_old(&history);
@@ -65,6 +66,17 @@ pub(crate) fn derive(input: &DeriveInput) -> Result<TokenStream> {
                     #encode
                     ::duractor::__private::Ok(())
                 })
+            }
+
+            // Only the commands of workflows need this compiled.
+            #[inline]
+            fn canonical(
+                &self,
+                __out: &mut ::duractor::__private::Canonical,
+            ) -> ::duractor::__private::Result<(), ::duractor::__private::Failed> {
+                let #pattern = self;
+                #canonical
+                ::duractor::__private::Ok(())
             }
 
             fn layouts() -> ::duractor::__private::Vec<::duractor::__private::Layout> {

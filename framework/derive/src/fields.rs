@@ -111,6 +111,14 @@ impl Fields {
         quote!(#(#fields)*)
     }
 
+    /// Like [`encode`](Self::encode), for a `Canonical`.
+    pub(crate) fn canonical(&self) -> TokenStream {
+        let fields = self.list.iter().map(|Field { variable, ty, .. }| {
+            quote_spanned!(at(ty)=> ::duractor::__private::Canonical::value::<#ty>(__out, #variable)?;)
+        });
+        quote!(#(#fields)*)
+    }
+
     /// Generates statements that evaluate to the value decoded from `__name`, `__version` and
     /// `__payload`.
     pub(crate) fn decode(&self, constructor: &TokenStream) -> TokenStream {

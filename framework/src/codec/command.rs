@@ -3,7 +3,12 @@
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::codec::{CodecError, Decoder, Encoder, Schema, escape::Encoding, shape::layout::Layout};
+use crate::codec::{
+    CodecError, Decoder, Encoder, Schema,
+    digest::{Canonical, Failed},
+    escape::Encoding,
+    shape::layout::Layout,
+};
 
 /// A command: a struct that an entity handles, together with the type of its reply.
 ///
@@ -125,6 +130,13 @@ pub trait Command: Sized + Send + 'static {
     #[must_use]
     fn schema() -> Schema {
         Schema { name: Self::NAME, version: Self::VERSION }
+    }
+
+    /// Writes the fields in the form in which workflows compare them. A hand-written implementation
+    /// is compared by its encoding.
+    #[doc(hidden)]
+    fn canonical(&self, out: &mut Canonical) -> Result<(), Failed> {
+        out.value(&self.encode().map_err(serde::ser::Error::custom)?)
     }
 
     /// Describes every known version. Hand-written implementations have no shape and are not

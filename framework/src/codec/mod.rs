@@ -17,6 +17,7 @@ mod binary;
 pub(crate) mod catalog;
 pub mod command;
 pub(crate) mod declare;
+pub(crate) mod digest;
 mod error;
 mod escape;
 pub mod event;

@@ -25,6 +25,8 @@ pub struct Context {
     pub(crate) metadata: Metadata,
     /// The numbers after which those of the effect's deliveries and calls begin.
     pub(crate) numbers: AssignedNumbers,
+    /// The highest cluster level that every member supports.
+    pub(crate) level: u16,
 }
 
 impl Context {
@@ -37,6 +39,7 @@ impl Context {
             origin: None,
             metadata: Metadata::new(),
             numbers: AssignedNumbers::default(),
+            level: u16::MAX,
         }
     }
 
@@ -121,8 +124,8 @@ impl Context {
     }
 }
 
-/// The revisions, times and numbers with which handlers saw each request.
-type Seen = BTreeMap<(EntityId, RequestId), Vec<(Seq, Timestamp, AssignedNumbers)>>;
+/// The contexts with which handlers saw each request.
+type Seen = BTreeMap<(EntityId, RequestId), Vec<Context>>;
 
 thread_local! {
     /// The requests seen by this thread's handlers, or `None` if recording is off. Simulations use
@@ -137,17 +140,17 @@ impl Context {
         SEEN.with_borrow_mut(|seen| {
             if let Some(seen) = seen {
                 let at = seen.entry((self.entity.clone(), request.clone())).or_default();
-                at.push((self.revision, self.now, self.numbers));
+                at.push(self.clone());
             }
         });
     }
 
-    /// Takes the numbers with which a handler saw this context, if that was recorded.
+    /// Takes the numbers and level with which a handler saw this context, if that was recorded.
     pub(crate) fn with_noted_numbers(self) -> Self {
         let mut all = self.request_id.iter().flat_map(|request| noted(&self.entity, request));
-        let same = all.rfind(|(revision, now, _)| (*revision, *now) == (self.revision, self.now));
-        let numbers = same.map_or(self.numbers, |(_, _, numbers)| numbers);
-        Self { numbers, ..self }
+        let same = all.rfind(|it| (it.revision, it.now) == (self.revision, self.now));
+        let Some(Self { numbers, level, .. }) = same else { return self };
+        Self { numbers, level, ..self }
     }
 }
 
@@ -161,10 +164,10 @@ pub fn note_seen(begin: bool) {
 /// started. There are several if an attempt had no effect.
 #[must_use]
 pub fn seen(entity: &EntityId, request: &RequestId) -> Vec<(Seq, Timestamp)> {
-    noted(entity, request).into_iter().map(|(revision, now, _)| (revision, now)).collect()
+    noted(entity, request).into_iter().map(|it| (it.revision, it.now)).collect()
 }
 
-fn noted(entity: &EntityId, request: &RequestId) -> Vec<(Seq, Timestamp, AssignedNumbers)> {
+fn noted(entity: &EntityId, request: &RequestId) -> Vec<Context> {
     let of = (entity.clone(), request.clone());
     SEEN.with_borrow(|seen| seen.as_ref()?.get(&of).cloned()).unwrap_or_default()
 }

@@ -110,5 +110,9 @@ duractor_journal::planted_bugs! {
         PoisonDelaysOthers,
         /// The commands behind a passivation run in the incarnation that ends at its commit.
         EndDecidedAtCommit,
+        /// The futures that one event of a workflow completes do so in the order of their creation.
+        RandomBranch,
+        /// A continuation drops the signals that the workflow has not taken.
+        SignalsNotCarried,
     }
 }

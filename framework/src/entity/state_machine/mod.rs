@@ -71,6 +71,8 @@ pub(crate) struct Rules {
     pub(crate) check_deletion: Box<dyn Fn() -> Result<(), AskError> + Send + Sync>,
     /// Returns the key for a new call, or fails while a member could not replay the call.
     pub(crate) call_key: Box<dyn Fn() -> Result<CallKey, AskError> + Send + Sync>,
+    /// Returns the highest cluster level that every member supports.
+    pub(crate) level: Box<dyn Fn() -> u16 + Send + Sync>,
     /// Returns this cluster as a writer of multi-site entities.
     pub(crate) replica: Box<dyn Fn() -> Replica + Send + Sync>,
     warnings: Warnings,
@@ -93,6 +95,7 @@ impl Rules {
             backlogs,
             check_deletion,
             call_key: Box::new(|| Ok(CallKey::default())),
+            level: Box::new(|| u16::MAX),
             replica: Box::new(Replica::default),
             warnings,
             names,
@@ -505,7 +508,7 @@ impl StateMachine {
         self.context.now = now;
         self.context.request_id.clone_from(&envelope.options().request_id);
         self.context.origin.clone_from(&envelope.options().origin);
-        self.context.numbers = self.meta.last_numbers(now);
+        (self.context.numbers, self.context.level) = (self.meta.last_numbers(now), (rules.level)());
         let is_multi_site = rules.settings.multi_site;
         if is_multi_site && let Some(event) = envelope.take_remote_event() {
             return self.merge(rules, now, event);

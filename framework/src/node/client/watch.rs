@@ -51,7 +51,7 @@ impl<E: EventSourced> ClientRef<E> {
         Watch::states(self.connection(Vec::new()), None)
     }
 
-    fn connection(&self, events: Vec<Declared>) -> Arc<dyn Connection> {
+    pub(super) fn connection(&self, events: Vec<Declared>) -> Arc<dyn Connection> {
         let inner = self.client.inner.clone();
         Arc::new(Watched { inner, id: self.id.clone(), events, state: Shape::of::<E::State> })
     }

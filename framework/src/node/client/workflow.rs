@@ -1,7 +1,12 @@
-//! Waiting for a workflow from a client.
+//! Reading a workflow's output and progress from a client.
 
 use super::ClientRef;
-use crate::services::workflow::{Run, Workflow, WorkflowError, result};
+use crate::{
+    entity::{error::AskError, shapes},
+    services::workflow::{
+        Progress, ReadProgress, Run, Status, Workflow, WorkflowError, progress, result,
+    },
+};
 
 impl<W: Workflow> ClientRef<Run<W>> {
     /// Waits for the workflow's output, like [`EntityRef::result`](crate::EntityRef::result).
@@ -10,6 +15,18 @@ impl<W: Workflow> ClientRef<Run<W>> {
     ///
     /// The same as for that method.
     pub async fn result(&self) -> Result<W::Reply, WorkflowError> {
-        result::<W>(self.watch_state()).await
+        let run = self.connection(shapes::events::<Run<W>>());
+        result::<W, _>(run, || self.ask(Status::default()).into_future()).await
+    }
+}
+
+impl<W: Progress> ClientRef<Run<W>> {
+    /// Returns the run's progress, like [`EntityRef::progress`](crate::EntityRef::progress).
+    ///
+    /// # Errors
+    ///
+    /// The same as for that method.
+    pub async fn progress(&self) -> Result<Option<W::Value>, AskError> {
+        progress::<W>(self.ask(ReadProgress).await?)
     }
 }

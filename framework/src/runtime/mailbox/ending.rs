@@ -68,6 +68,8 @@ impl Mailbox {
             self.reject(envelope, AskError::Quarantined { entity, reason });
         }
         self.working.store(true, SeqCst);
+        // A watcher may be waiting for an event that can no longer come.
+        shared.feeds.written(&self.id, None);
         self.deactivated();
     }
 
@@ -165,6 +167,12 @@ impl Mailbox {
         if matches!(inner.phase, Phase::Restarting) {
             self.start_or_unregister(&mut inner);
         }
+    }
+
+    /// Fails if the entity is quarantined.
+    pub(crate) fn check_not_quarantined(&self) -> Result<(), AskError> {
+        let Phase::Quarantined(quarantine) = &self.lock().phase else { return Ok(()) };
+        Err(AskError::Quarantined { entity: self.id.clone(), reason: quarantine.reason.clone() })
     }
 
     /// Clears a quarantine. Returns false if the entity was not quarantined.

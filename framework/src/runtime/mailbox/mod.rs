@@ -247,6 +247,8 @@ impl EntityRegistry {
             Ok((random() << 64 | random()).to_be_bytes())
         });
         let node = shared.clone();
+        rules.level = Box::new(move || node.level.load(SeqCst));
+        let node = shared.clone();
         rules.replica = Box::new(move || node.admission.replica(node.lineage.state().lineage));
         if let Some(shapes) = shared.shapes.get() {
             rules.generations = shapes.state_generations(rules.entity.kind());

@@ -109,6 +109,12 @@ pub(crate) struct Record {
     payload: Bytes,
 }
 
+impl Record {
+    pub(crate) fn name(&self) -> &str {
+        &self.name
+    }
+}
+
 /// Returns the approximate size of a record in a reply.
 pub(super) fn size(record: &EventRecord) -> usize {
     let NewEvent { name, tags, metadata, payload, .. } = &record.event;

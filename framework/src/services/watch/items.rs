@@ -15,14 +15,14 @@ use futures_util::{
 
 use super::{
     cursor::WatchCursor,
-    reader::{self, Connection, Item, Page},
+    reader::{self, Connection, Item, Page, Wanted},
     wire::Start,
 };
 use crate::services::query::error::QueryError;
 
 pub(super) struct Items {
     pub(super) connection: Arc<dyn Connection>,
-    wants_state: bool,
+    wanted: Wanted,
     pages: BoxStream<'static, Result<Page, QueryError>>,
     /// The items that are not completely yielded.
     queue: VecDeque<Item>,
@@ -34,19 +34,20 @@ pub(super) struct Items {
 impl Items {
     pub(super) fn new(
         connection: Arc<dyn Connection>,
-        wants_state: bool,
+        wanted: Wanted,
         (from, cursor): (Start, Option<WatchCursor>),
     ) -> Self {
         let lineage = cursor.and_then(|cursor| cursor.lineage);
-        let pages = reader::pages(connection.clone(), (from, lineage), wants_state);
+        let pages = reader::pages(connection.clone(), (from, lineage), wanted);
         // A state has no parts.
-        let cursor = cursor.map(|it| if wants_state { WatchCursor { part: 0, ..it } } else { it });
-        Self { connection, wants_state, pages, queue: VecDeque::new(), end: None, cursor }
+        let cursor = cursor
+            .map(|it| if wanted == Wanted::States { WatchCursor { part: 0, ..it } } else { it });
+        Self { connection, wanted, pages, queue: VecDeque::new(), end: None, cursor }
     }
 
     /// Returns the items from another position.
     pub(super) fn restart(self, from: Start, cursor: Option<WatchCursor>) -> Self {
-        Self::new(self.connection, self.wants_state, (from, cursor))
+        Self::new(self.connection, self.wanted, (from, cursor))
     }
 
     pub(super) fn has_started(&self) -> bool {

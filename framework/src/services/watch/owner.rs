@@ -57,7 +57,7 @@ pub(super) async fn answer(inbound: Inbound<Read>) -> Result<Reply, AskError> {
             Phase::Open | Phase::Resume => shared.confirm(shard).await.map(|()| None)?,
         };
         shared.lineage.known(epoch).await;
-        let body = read(&shared, (&entity, epoch), request, until).await?;
+        let body = read(&shared, (&entity, epoch), &request, until).await?;
         Ok::<_, AskError>(Reply { lineage: shared.current_lineage().number(), body })
     };
     let reply = tokio::select! {
@@ -82,7 +82,7 @@ fn end_of_wait(shared: &NodeContext, watchers_deadline: Option<Instant>) -> Inst
 async fn read(
     shared: &Arc<NodeContext>,
     (entity, epoch): (&EntityId, Term),
-    Request { mut from, wants_state, .. }: Request,
+    &Request { mut from, wants_state, ref awaited, .. }: &Request,
     until: Option<Instant>,
 ) -> Result<Body, AskError> {
     let feed = shared.feeds.subscribe(entity);
@@ -95,15 +95,26 @@ async fn read(
             Start::After(after) => feed.after(after, epoch).map(|records| visible(records, after)),
             Start::Oldest | Start::Now => None,
         };
-        let body = match live {
+        let mut body = match live {
             Some(body) => body,
             None => catch_up(shared, entity, from).await?,
         };
-        let (Body::Records(_, through), Some(until)) = (&body, until) else { break body };
+        let Body::Records(records, through) = &mut body else { break body };
+        if !awaited.is_empty() {
+            records
+                .retain(|it| is_reserved(it.name()) || awaited.iter().any(|own| own == it.name()));
+            let mailbox = shared.registry(entity.kind()).and_then(|kind| kind.find(entity));
+            mailbox
+                .filter(|_| records.is_empty())
+                .map_or(Ok(()), |it| it.check_not_quarantined())?;
+        }
+        let Some(until) = until else { break body };
         let next = Start::After(*through);
-        if std::mem::replace(&mut from, next) != next
-            || timeout_at(until, feed.changed(version)).await.is_err()
-        {
+        let is_done = match std::mem::replace(&mut from, next) != next {
+            true => awaited.is_empty() || !records.is_empty() || Instant::now() >= until,
+            false => timeout_at(until, feed.changed(version)).await.is_err(),
+        };
+        if is_done {
             break body;
         }
     };

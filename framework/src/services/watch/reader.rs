@@ -93,13 +93,26 @@ pub(super) struct Page {
     pub(super) through: Seq,
 }
 
+/// What a watch yields.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Wanted {
+    /// Deletions, and the events with these names or, if there are none, all events.
+    Events(&'static [&'static str]),
+    States,
+}
+
 /// Streams pages until an error occurs. The first does not wait for a commit.
 pub(super) fn pages(
     connection: Arc<dyn Connection>,
     (from, lineage): (Start, Option<u64>),
-    wants_state: bool,
+    wanted: Wanted,
 ) -> BoxStream<'static, Result<Page, QueryError>> {
-    let request = Request { phase: Phase::Open, from, wants_state };
+    let awaited = match wanted {
+        Wanted::Events(names) => names.iter().map(ToString::to_string).collect(),
+        Wanted::States => Vec::new(),
+    };
+    let wants_state = wanted == Wanted::States;
+    let request = Request { phase: Phase::Open, from, wants_state, awaited };
     let reader = Reader { connection, request, lineage, slot: None };
     let next = |mut reader: Reader| async move {
         let page = reader.next().await?;
@@ -136,7 +149,7 @@ impl Reader {
             }
             Body::Ahead(newest) => return Err(QueryError::SeqAhead { entity: entity(), newest }),
         };
-        self.request = Request { phase: Phase::Wait, from: Start::After(through), ..self.request };
+        (self.request.phase, self.request.from) = (Phase::Wait, Start::After(through));
         Ok(Page { lineage, items, through })
     }
 
@@ -144,15 +157,17 @@ impl Reader {
         let limit = self.connection.admit()?;
         let slot = self.connection.limits().watches.clone().try_acquire_owned();
         self.slot = Some(slot.map_err(|_| AskError::NodeBusy { open: MAX_WATCHES as u64 })?);
-        self.connect(self.request, Some(deadline(limit))).await
+        self.connect(self.request.clone(), Some(deadline(limit))).await
     }
 
     async fn wait(&self) -> Result<Reply, QueryError> {
-        let read = Read { request: Json(self.request) };
+        let read = Read { request: Json(self.request.clone()) };
         match self.connection.ask(read, (false, deadline(WAIT_TIMEOUT))).await {
             Ok(reply) => Ok(reply),
             // An error that lasts occurs again.
-            Err(_) => self.connect(Request { phase: Phase::Resume, ..self.request }, None).await,
+            Err(_) => {
+                self.connect(Request { phase: Phase::Resume, ..self.request.clone() }, None).await
+            }
         }
     }
 
@@ -178,7 +193,7 @@ async fn connect(
             return Err(QueryError::of_read(shard, AskError::NotOwner { shard, leader: None }));
         };
         let tries = (true, until.unwrap_or_else(|| deadline(RESUME_TIMEOUT)));
-        let error = match connection.ask(Read { request: Json(request) }, tries).await {
+        let error = match connection.ask(Read { request: Json(request.clone()) }, tries).await {
             Ok(reply) => return Ok(reply),
             Err(error @ AskError::RateLimited { .. }) => return Err(error.into()),
             Err(AskError::UnknownCommand { .. }) => {

@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use super::{
     cursor::WatchCursor,
     items::Items,
-    reader::{Connection, Item},
+    reader::{Connection, Item, Wanted},
     wire::Start,
 };
 use crate::{
@@ -63,6 +63,15 @@ pub struct Watch<T> {
 
 impl<V: 'static> Watch<Change<V>> {
     pub(crate) fn events<E: EventSourced<Event = V>>(connection: Arc<dyn Connection>) -> Self {
+        Self::named::<E>(connection, &[])
+    }
+
+    /// Watches deletions and the events with these names, and fails if the entity is quarantined. An
+    /// owner of an earlier release sends all events. No names mean a plain watch.
+    pub(crate) fn named<E: EventSourced<Event = V>>(
+        connection: Arc<dyn Connection>,
+        names: &'static [&'static str],
+    ) -> Self {
         let query = EventQuery::of::<E>();
         let decode = move |item: &Item| -> Result<_, QueryError> {
             let mut changes = Vec::new();
@@ -74,7 +83,10 @@ impl<V: 'static> Watch<Change<V>> {
             }
             Ok(changes)
         };
-        Self::new(Items::new(connection, false, (Start::Oldest, None)), Box::new(decode))
+        Self::new(
+            Items::new(connection, Wanted::Events(names), (Start::Oldest, None)),
+            Box::new(decode),
+        )
     }
 }
 
@@ -87,7 +99,7 @@ impl<S: DeserializeOwned + 'static> Watch<PastState<S>> {
             version.map_or(Ok(()), |version| entity::check_version(&id, found, version))?;
             entity::decode(&id, found).map(|state| vec![state])
         };
-        Self::new(Items::new(connection, true, (Start::Oldest, None)), Box::new(decode))
+        Self::new(Items::new(connection, Wanted::States, (Start::Oldest, None)), Box::new(decode))
     }
 }
 

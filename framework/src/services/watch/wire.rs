@@ -19,11 +19,15 @@ pub(crate) struct Read {
     pub(super) request: Json<Request>,
 }
 
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Request {
     pub(super) phase: Phase,
     pub(super) from: Start,
     pub(super) wants_state: bool,
+    /// The names of the only events that the watcher waits for, if any. Such a wait fails while the
+    /// entity is quarantined. Earlier releases ignore this.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) awaited: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,7 +79,8 @@ mod tests {
         let requests = concat!(
             r#"[{"phase":"open","from":"oldest","wants_state":true},"#,
             r#"{"phase":"resume","from":"now","wants_state":false},"#,
-            r#"{"phase":"wait","from":{"after":3},"wants_state":false}]"#,
+            r#"{"phase":"wait","from":{"after":3},"wants_state":false},"#,
+            r#"{"phase":"open","from":"now","wants_state":false,"awaited":["a"]}]"#,
         );
         let decoded: Vec<Request> = serde_json::from_str(requests).unwrap();
         assert_eq!(serde_json::to_string(&decoded).unwrap(), requests);

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use duractor_journal::EntityId;
 use serde::{Deserialize, Serialize};
 
-use super::definition::Workflow;
+use super::{definition::Workflow, record::StepResult};
 use crate::{
     Command,
     codec::{
@@ -14,6 +14,7 @@ use crate::{
         shape::layout::{Fields, Layout, Style},
         unknown,
     },
+    entity::system_state::activities::CallKey,
 };
 
 /// Starts a workflow with this input, unless its key was started before. Replies whether it did.
@@ -69,7 +70,8 @@ impl<S: Command> Command for Signal<S> {
 ///
 /// From then on, its sleeps and waits for signals fail with
 /// [`StepError::Cancelled`](super::StepError::Cancelled). Its calls and commands continue, so that
-/// the function learns their results and can undo them.
+/// the function learns their results and can undo them. Its children are cancelled too.
+/// Compensations, and anything else in a [`shield`](super::Flow::shield), are not affected.
 #[derive(Debug, Clone, Copy, Command)]
 #[command(name = "cancel", reply = bool)]
 pub struct Cancel;
@@ -143,3 +145,29 @@ pub(super) struct Answered(pub(super) EntityId, pub(super) u64, pub(super) Resul
 pub(super) struct Terminate {
     pub(super) reason: String,
 }
+
+/// Starts a child, with the seed of its idempotency keys and the version and payload of its input.
+/// The delivery identifies the parent's step.
+#[derive(Command)]
+#[command(name = "workflow.adopt", reply = ())]
+pub(super) struct Adopt(pub(super) CallKey, pub(super) u16, pub(super) Bytes);
+
+/// Cancels a run if it is the child of the sender's delivery with this number.
+#[derive(Command)]
+#[command(name = "workflow.cancel-child", reply = ())]
+pub(super) struct CancelChild(pub(super) u64);
+
+/// The result of the child that the delivery with this number was to start.
+#[derive(Command)]
+#[command(name = "workflow.child-ended", reply = ())]
+pub(super) struct ChildEnded(pub(super) u64, pub(super) StepResult);
+
+/// Deletes a run at the end of its retention period.
+#[derive(Command)]
+#[command(name = "workflow.expire", reply = ())]
+pub(super) struct Expire;
+
+/// Asks for a run's progress value as JSON.
+#[derive(Command)]
+#[command(name = "workflow.progress", reply = Option<String>)]
+pub(crate) struct ReadProgress;

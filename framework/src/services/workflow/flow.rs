@@ -2,37 +2,46 @@
 
 use std::{
     cell::RefCell,
-    pin::Pin,
+    future::{pending, poll_fn},
+    mem,
+    panic::Location,
+    pin::pin,
     rc::Rc,
-    task::{Context, Poll},
     time::Duration,
 };
 
-use duractor_journal::{Tenant, Timestamp};
+use duractor_journal::{EntityId, Tenant, Timestamp};
 use futures_util::{FutureExt, TryFutureExt, future::LocalBoxFuture};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
-    history::{Action, Signature, StepError},
-    progress::{Awaited, Progress, Work},
+    execution::{End, Execution},
+    record::{Action, MAX_VALUE_BYTES, REFUSED, Signature, StepError},
+    step::{Read, Step, decode, plan},
+    steps::{MAX_STEPS, Work},
+    waits::{Source, Wait},
 };
 use crate::{
     codec::{
-        CodecError,
         command::{Command, decode_reply},
+        digest::digest,
     },
     entity::{command_set::check_known, effect::Handle, system_state::Call},
 };
 
 type Undo = Box<dyn FnOnce(&Flow) -> LocalBoxFuture<'static, Result<(), StepError>>>;
 
+/// A command, and the digest of its value.
+type Input = Result<(Call, u64), String>;
+
 /// The handle of a running [`Workflow`](super::Workflow).
 ///
 /// A step begins when its method is called, like a spawned task, and is recorded before it has any
-/// effect. It happens once, however often the function is replayed.
+/// effect. It happens once, however often the function is replayed. Any step can fail with
+/// [`StepError::LimitReached`].
 #[derive(Clone)]
 pub struct Flow {
-    pub(super) progress: Rc<RefCell<Progress>>,
+    pub(super) execution: Rc<RefCell<Execution>>,
     pub(super) undo: Rc<RefCell<Vec<Undo>>>,
     pub(super) activities: &'static [&'static str],
     pub(super) signals: &'static [&'static str],
@@ -41,15 +50,16 @@ pub struct Flow {
 impl Flow {
     /// Calls an [activity](crate::activity), with the retries of its settings.
     ///
-    /// The step fails with [`StepError::Activity`]. Dropping it does not stop the call; see
-    /// [`Step::cancel`].
+    /// The step fails with [`StepError::Activity`] or [`StepError::ReplyLost`]. Dropping it does not
+    /// stop the call; see [`Step::cancel`].
+    #[track_caller]
     pub fn call<A: Command>(&self, input: A) -> Step<A::Reply> {
-        let call = match self.activities.contains(&A::NAME) {
-            true => Call::for_storage(&input).map_err(|error| error.to_string()),
+        let input = match self.activities.contains(&A::NAME) {
+            true => encode(&input),
             false => Err(format!("the workflow's `Activities` do not list {}", A::NAME)),
         };
-        let begun = call.map(|call| (signature(Action::Call, A::NAME, &call), Work::Call(call)));
-        self.step(begun, |_, reply| decode_reply::<A>(reply))
+        let read: Read<A::Reply> = |_, reply| decode_reply::<A>(reply);
+        self.step((Action::Call, A::NAME, 0), input, Work::Call, read)
     }
 
     /// Has an entity of the same tenant execute a command, once, and returns its reply. Commands to
@@ -57,50 +67,95 @@ impl Flow {
     ///
     /// The step fails with [`StepError::Undelivered`] or [`StepError::ReplyLost`]. Dropping it does
     /// not stop the command.
+    #[track_caller]
     pub fn ask<E: Handle<C>, C: Command>(&self, key: &str, command: C) -> Step<C::Reply> {
-        let read: Read<C::Reply> = |_, reply| decode_reply::<C>(reply);
+        let known = check_known::<E, C>().map_err(|error| error.to_string());
+        let input = known.and_then(|()| encode(&command));
+        let what = (Action::Ask, &*format!("{} to {}", C::NAME, E::KIND));
+        self.deliver(what, (E::KIND, key), input, Work::Ask, |_, reply| decode_reply::<C>(reply))
+    }
+
+    /// Begins a step that sends a command to an entity of the same tenant.
+    #[track_caller]
+    pub(super) fn deliver<T>(
+        &self,
+        (action, name): (Action, &str),
+        (kind, key): (&str, &str),
+        input: Input,
+        work: fn(EntityId, Call) -> Work,
+        read: Read<T>,
+    ) -> Step<T> {
         // The entity adds its tenant to the receivers of its deliveries.
-        let valid = self.tenant().entity_id(E::KIND, key);
-        let to = match valid.and_then(|_| Tenant::DEFAULT.entity_id(E::KIND, key)) {
-            Ok(to) => to,
-            Err(error) => {
-                let failure = Awaited::Failure(StepError::Undelivered(error.to_string()));
-                return self.wait(failure, None, read);
+        let valid = self.tenant().entity_id(kind, key);
+        match valid.and_then(|_| Tenant::DEFAULT.entity_id(kind, key)) {
+            Ok(to) => {
+                let what = (action, name, xxh3_64(key.as_bytes()));
+                self.step(what, input, |call| work(to, call), read)
             }
-        };
-        let begun = || {
-            check_known::<E, C>().map_err(|error| error.to_string())?;
-            let call = Call::for_storage(&command).map_err(|error| error.to_string())?;
-            let mut what = signature(Action::Ask, &format!("{} to {}", C::NAME, E::KIND), &call);
-            what.digest ^= xxh3_64(key.as_bytes());
-            Ok((what, Work::Ask(to, call)))
-        };
-        self.step(begun(), read)
+            Err(error) => {
+                let failure = Some(StepError::Undelivered(error.to_string()));
+                self.wait((Source::Nothing, None, failure), None, read)
+            }
+        }
     }
 
     /// Waits until this long after [`now`](Self::now). The run leaves memory meanwhile.
     ///
     /// The step fails with [`StepError::Cancelled`]. A sleep that has begun keeps its end if a later
     /// release has another duration.
+    #[track_caller]
     pub fn sleep(&self, duration: Duration) -> Step<()> {
-        let due = self.now().plus(duration);
-        let what = plain(Action::Sleep, "", duration.as_millis() as u64);
-        let (step, recorded) = self.progress.borrow_mut().begin(what, Work::Sleep(due));
-        self.wait(Awaited::Sleep(step, recorded.map_or(due, Timestamp)), None, |_, _| Ok(()))
+        self.sleep_step(self.now().plus(duration), duration.as_millis() as u64)
+    }
+
+    /// Waits like [`sleep`](Self::sleep), until a time that may have passed. A schedule that is
+    /// computed this way does not drift.
+    #[track_caller]
+    pub fn sleep_until(&self, time: Timestamp) -> Step<()> {
+        self.sleep_step(time, time.0)
+    }
+
+    #[track_caller]
+    fn sleep_step(&self, due: Timestamp, digest: u64) -> Step<()> {
+        let due = due.max(Timestamp(REFUSED + 1));
+        let planned = plan(Action::Sleep, "", digest, Work::Sleep(due));
+        let (step, recorded) = self.execution.borrow_mut().begin(planned);
+        let due = Some(recorded.map_or(due, Timestamp));
+        self.wait((Source::Step(step), due, None), None, |_, _| Ok(()))
     }
 
     /// Waits for the next [`Signal`](super::Signal) of this type, which may have arrived already.
     ///
     /// The step fails with [`StepError::Cancelled`]. Dropping it loses no signal.
+    #[track_caller]
     pub fn signal<S: Command>(&self) -> Step<S> {
-        if !self.signals.contains(&S::NAME) {
-            let reason = format!("the workflow's `Signals` do not list {}", S::NAME);
-            self.progress.borrow_mut().fail(reason, None);
+        self.check_signal(S::NAME);
+        self.wait((Source::Signal(S::NAME), None, None), None, S::decode)
+    }
+
+    /// Takes the next signal of this type if it has arrived, even after a cancellation.
+    ///
+    /// A run drops its remaining signals when it returns. No signal can arrive between a `None` and
+    /// the function's next `await`.
+    #[must_use]
+    pub fn try_signal<S: Command>(&self) -> Option<S> {
+        self.check_signal(S::NAME);
+        let value = match &mut *self.execution.borrow_mut() {
+            Execution { waits, end: None, .. } => waits.take_signal(S::NAME)?,
+            _ => return None,
+        };
+        decode(&self.execution, None, S::decode, value)
+    }
+
+    fn check_signal(&self, name: &str) {
+        if !self.signals.contains(&name) {
+            let reason = format!("the workflow's `Signals` do not list {name}");
+            self.execution.borrow_mut().fail(reason, None);
         }
-        self.wait(Awaited::Signal(S::NAME), None, S::decode)
     }
 
     /// Waits like [`signal`](Self::signal), but fails with [`StepError::TimedOut`] after `timeout`.
+    #[track_caller]
     pub fn signal_within<S: Command>(
         &self,
         timeout: Duration,
@@ -116,15 +171,63 @@ impl Flow {
         }
     }
 
-    /// Waits until the workflow is [cancelled](super::Cancel).
+    /// Awaits a future, but drops it and fails with [`StepError::TimedOut`] after `timeout`. A
+    /// cancellation does not end the timeout.
+    ///
+    /// Dropping a step does not stop its work. Pass `&mut step` in order to
+    /// [cancel](Step::cancel) it afterwards.
+    #[track_caller]
+    pub fn timeout<F: Future>(
+        &self,
+        timeout: Duration,
+        future: F,
+    ) -> impl Future<Output = Result<F::Output, StepError>> + use<F> {
+        let sleep = self.shield(self.sleep(timeout));
+        async {
+            tokio::select! {
+                biased;
+                output = future => Ok(output),
+                slept = sleep => slept.and(Err(StepError::TimedOut)),
+            }
+        }
+    }
+
+    /// Waits until the workflow is [cancelled](super::Cancel). In a `select!`, this wins over the
+    /// sleeps and signals that the cancellation fails.
+    #[track_caller]
     pub fn cancelled(&self) -> impl Future<Output = ()> + use<> {
-        self.wait(Awaited::Cancellation, None, |_, _| Ok(())).map(drop)
+        self.wait((Source::Cancellation, None, None), None, |_, _| Ok(())).map(drop)
     }
 
     /// Returns whether the workflow has been [cancelled](super::Cancel).
     #[must_use]
     pub fn is_cancelled(&self) -> bool {
-        self.progress.borrow().cancelled.is_some()
+        self.execution.borrow().waits.is_cancelled()
+    }
+
+    /// Awaits a future whose sleeps, signals and children a [cancellation](super::Cancel) does not
+    /// affect.
+    pub fn shield<F: Future>(&self, future: F) -> impl Future<Output = F::Output> + use<F> {
+        self.shield_if(|_| true, future)
+    }
+
+    fn shield_if<F: Future>(
+        &self,
+        applies: fn(&Execution) -> bool,
+        future: F,
+    ) -> impl Future<Output = F::Output> + use<F> {
+        let execution = self.execution.clone();
+        async move {
+            let mut future = pin!(future);
+            poll_fn(|context| {
+                let is_shielded = execution.borrow().is_shielded || applies(&execution.borrow());
+                let outer = mem::replace(&mut execution.borrow_mut().is_shielded, is_shielded);
+                let polled = future.as_mut().poll(context);
+                execution.borrow_mut().is_shielded = outer;
+                polled
+            })
+            .await
+        }
     }
 
     /// Adds a compensation, which [`rollback`](Self::rollback) runs.
@@ -135,129 +238,127 @@ impl Flow {
         self.undo.borrow_mut().push(Box::new(|flow| undo(flow).map_ok(drop).boxed_local()));
     }
 
-    /// Runs the compensations one after another, the newest first.
+    /// Runs the compensations one after another, the newest first, in a [`shield`](Self::shield).
     ///
     /// # Errors
     ///
     /// Returns the first failure. The other compensations still run.
     pub async fn rollback(&self) -> Result<(), StepError> {
-        let mut result = Ok(());
-        for undo in self.undo.take().into_iter().rev() {
-            result = result.and(undo(self).await);
-        }
-        result
+        let undo_all = async {
+            let mut result = Ok(());
+            for undo in self.undo.take().into_iter().rev() {
+                result = result.and(undo(self).await);
+            }
+            result
+        };
+        self.shield_if(|execution| execution.is_revised, undo_all).await
     }
 
     /// Returns `false` in a run that had already gone past this point before the code had this
     /// call, and `true` in all others. Use it to change the steps while older runs exist.
     ///
     /// The call is a step itself, so keep it while runs that have recorded it exist.
+    #[track_caller]
     pub fn patched(&self, name: &'static str) -> bool {
-        let what = plain(Action::Patch, name, 0);
-        let progress = &mut *self.progress.borrow_mut();
-        if !progress.expected.is_empty() {
-            return progress.take_expected(&what).is_some();
+        let execution = &mut *self.execution.borrow_mut();
+        let planned = plan(Action::Patch, name, 0, Work::Patch(execution.waits.events as u64));
+        if !execution.is_live {
+            return execution.steps.take_expected(&planned).is_some();
         }
-        progress.begin(what, Work::Nothing);
+        execution.begin(planned);
         true
+    }
+
+    /// Returns whether the run has taken 1,000 steps and signals, and so should
+    /// [continue as new](Self::continue_as_new) if it has no end in sight.
+    #[must_use]
+    pub fn is_history_long(&self) -> bool {
+        let Execution { steps, waits, .. } = &*self.execution.borrow();
+        steps.begun + waits.consumed.values().sum::<u32>() as usize >= MAX_STEPS / 5
+    }
+
+    /// Ends the function, so that it begins again with this input.
+    pub(super) async fn continue_with<T>(&self, kind: &str, input: Input) -> T {
+        {
+            let execution = &mut *self.execution.borrow_mut();
+            let next = input.and_then(|(call, _)| match call.payload.len() {
+                _ if kind != execution.id.kind() => {
+                    Err(format!("the workflow's code continues as the other workflow {kind}"))
+                }
+                ..=MAX_VALUE_BYTES => Ok(call),
+                _ => Err(format!("the workflow's next input exceeds {MAX_VALUE_BYTES} bytes")),
+            });
+            match next {
+                Ok(call) => drop(execution.end.get_or_insert(End::Continued(call))),
+                Err(reason) => execution.fail(reason, None),
+            }
+        }
+        pending().await
     }
 
     /// Returns the time of the event that the function is continuing from. Use it instead of the
     /// system clock, because it is the same in every replay.
     #[must_use]
     pub fn now(&self) -> Timestamp {
-        self.progress.borrow().now
+        self.execution.borrow().now
     }
 
     /// Returns the run's key within its tenant.
     #[must_use]
     pub fn key(&self) -> String {
-        self.progress.borrow().id.local_key().to_owned()
+        self.execution.borrow().id.local_key().to_owned()
     }
 
     /// Returns the run's tenant.
     #[must_use]
     pub fn tenant(&self) -> Tenant {
-        Tenant::of(&self.progress.borrow().id)
+        Tenant::of(&self.execution.borrow().id)
     }
 
-    /// Begins a call or a command, or fails with the reason why that is impossible.
-    fn step<T>(&self, begun: Result<(Signature, Work), String>, read: Read<T>) -> Step<T> {
-        let (what, work) = begun.unwrap_or_else(|reason| {
-            self.progress.borrow_mut().fail(reason, None);
-            (plain(Action::Call, "", 0), Work::Nothing)
-        });
-        let (step, _) = self.progress.borrow_mut().begin(what.clone(), work);
-        self.wait(Awaited::Step(step), Some((step, what)), read)
-    }
-
-    fn wait<T>(&self, awaited: Awaited, step: Option<(u32, Signature)>, read: Read<T>) -> Step<T> {
-        let wait = self.progress.borrow_mut().wait(awaited);
-        Step { progress: self.progress.clone(), wait, step, read }
-    }
-}
-
-fn plain(action: Action, name: &str, digest: u64) -> Signature {
-    Signature { action, name: name.to_owned(), version: 0, digest }
-}
-
-/// Describes a step that has a command. The digest ignores the order of the bytes, because that of
-/// a `HashMap`'s entries differs between replays.
-fn signature(action: Action, name: &str, call: &Call) -> Signature {
-    let digest = call.payload.iter().map(|byte| xxh3_64(&[*byte])).fold(0, u64::wrapping_add);
-    Signature { version: call.version, ..plain(action, name, digest) }
-}
-
-/// A function that decodes a step's value from its version and bytes.
-type Read<T> = fn(u16, &[u8]) -> Result<T, CodecError>;
-
-/// A future for the result of one step of a workflow.
-#[must_use = "await the step to learn its result"]
-pub struct Step<T> {
-    progress: Rc<RefCell<Progress>>,
-    wait: u32,
-    /// Set for a call or a command.
-    step: Option<(u32, Signature)>,
-    read: Read<T>,
-}
-
-impl<T> Step<T> {
-    /// Prevents further attempts of a [call](Flow::call), and has no effect on other steps.
-    ///
-    /// Await the step afterwards: an attempt that is running can still succeed.
-    pub fn cancel(self) -> Self {
-        if let Some((step, what)) = self.step.as_ref().filter(|it| it.1.action == Action::Call) {
-            let what = plain(Action::CancelCall, &what.name, (*step).into());
-            self.progress.borrow_mut().begin(what, Work::CancelCall(*step));
-        }
-        self
-    }
-}
-
-impl<T> Future for Step<T> {
-    type Output = Result<T, StepError>;
-
-    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let polled = self.progress.borrow_mut().poll(self.wait, context.waker());
-        let Some(result) = polled else { return Poll::Pending };
-        let error = match result.map(|(version, bytes)| (self.read)(version, &bytes)) {
-            Ok(Ok(value)) => return Poll::Ready(Ok(value)),
-            Err(error) => return Poll::Ready(Err(error)),
-            Ok(Err(error)) => error,
-        };
-        let reason = match &self.step {
-            Some((step, what)) => {
-                format!("cannot decode the payload of workflow step {step}, {what}: {error}")
+    /// Begins a step that has an input, or fails with the reason why that is impossible. `to` is a
+    /// digest of its receiver.
+    #[track_caller]
+    fn step<T>(
+        &self,
+        (action, name, to): (Action, &str, u64),
+        input: Input,
+        work: impl FnOnce(Call) -> Work,
+        read: Read<T>,
+    ) -> Step<T> {
+        let mut planned = plan(action, name, 0, Work::Refused);
+        match input {
+            Ok((call, value)) => {
+                let bytes = call.payload.iter().map(|byte| xxh3_64(&[*byte]));
+                planned.what.digest = bytes.fold(0, u64::wrapping_add) ^ to;
+                (planned.what.version, planned.input) = (call.version, value ^ to);
+                planned.work = work(call);
             }
-            None => format!("cannot decode the payload of a signal: {error}"),
-        };
-        self.progress.borrow_mut().fail(reason, self.step.as_ref().map(|(step, _)| *step));
-        Poll::Pending
+            Err(reason) => self.execution.borrow_mut().fail(reason, None),
+        }
+        let what = planned.what.clone();
+        let (step, _) = self.execution.borrow_mut().begin(planned);
+        self.wait((Source::Step(step), None, None), Some((step, what)), read)
+    }
+
+    #[track_caller]
+    fn wait<T>(
+        &self,
+        (source, due, failure): (Source, Option<Timestamp>, Option<StepError>),
+        step: Option<(u32, Signature)>,
+        read: Read<T>,
+    ) -> Step<T> {
+        let (execution, site) = (&mut *self.execution.borrow_mut(), Location::caller());
+        let is_shielded = execution.is_shielded;
+        let wait =
+            execution.waits.add(Wait { source, site, due, failure, is_shielded, waker: None });
+        Step { execution: self.execution.clone(), wait, step, read }
     }
 }
 
-impl<T> Drop for Step<T> {
-    fn drop(&mut self) {
-        self.progress.borrow_mut().forget(self.wait);
-    }
+pub(super) fn encode<C: Command>(command: &C) -> Input {
+    let encoded = Call::for_storage(command).and_then(|call| {
+        let value = digest(command, &call.payload)?;
+        Ok((call, value))
+    });
+    encoded.map_err(|error| error.to_string())
 }

@@ -1,30 +1,46 @@
 //! Workflows: async functions that survive crashes.
 //!
-//! A [`Workflow`] awaits activities, commands to entities, sleeps and signals through its [`Flow`].
-//! Each run is an entity, [`Run`], whose events record those steps and their results. The function
-//! is not kept in memory: it is replayed from that history whenever something new happens.
+//! A [`Workflow`] awaits activities, commands to entities, children, sleeps and signals through its
+//! [`Flow`]. Each run is an entity, [`Run`], whose events record those steps and their results. When
+//! the entity recovers, it replays the function from that history.
 //!
 //! Send [`Start`], [`Signal`], [`Cancel`] and [`Status`] to a run as to any other entity, and wait
 //! for it with [`EntityRef::result`](crate::EntityRef::result).
 
+mod command_set;
 mod commands;
 mod definition;
+mod execution;
 mod flow;
 mod history;
+mod isolation;
+mod ledger;
 mod operator;
-mod progress;
+mod record;
 mod replay;
+mod requests;
 mod result;
 mod run;
+mod step;
+mod steps;
+mod suspended;
 mod turn;
+mod waits;
 
+#[doc(hidden)]
+pub use self::suspended::always_replay;
+pub(crate) use self::{
+    commands::ReadProgress,
+    operator::WorkflowService,
+    result::{progress, result},
+};
 pub use self::{
     commands::{Cancel, Signal, Start, Status, WorkflowStatus},
-    definition::{CommandList, Workflow},
-    flow::{Flow, Step},
-    history::StepError,
+    definition::{CommandList, Progress, Workflow},
+    flow::Flow,
     operator::WorkflowChange,
+    record::StepError,
     result::WorkflowError,
     run::Run,
+    step::Step,
 };
-pub(crate) use self::{operator::WorkflowService, result::result};

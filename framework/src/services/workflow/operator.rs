@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     commands::{Resume, Terminate},
-    history::Record,
+    record::Record,
 };
 use crate::{
     Command,

@@ -9,6 +9,7 @@ use std::{
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     task::{Context, Poll, Wake, Waker},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -18,9 +19,12 @@ use tokio::task::coop::unconstrained;
 
 use super::{
     definition::{CommandList, Workflow},
+    execution::{End, Execution},
     flow::Flow,
-    history::{History, Record},
-    progress::{MAX_VALUE_BYTES, Progress},
+    history::History,
+    isolation::isolated,
+    ledger::Ledger,
+    record::{MAX_VALUE_BYTES, Record},
 };
 use crate::{
     codec::{CodecError, command::encode_reply},
@@ -35,6 +39,7 @@ type Function = LocalBoxFuture<'static, Result<Bytes, CodecError>>;
 /// A [`Workflow`] with its type erased.
 #[derive(Clone, Copy)]
 pub(super) struct Code {
+    pub(super) retention: Option<Duration>,
     activities: &'static [&'static str],
     signals: &'static [&'static str],
     start: fn(u16, Bytes, Flow) -> Function,
@@ -48,7 +53,8 @@ impl Code {
             // Otherwise `select!` would yield whenever the entity's task has used up its budget.
             unconstrained(run).boxed_local()
         };
-        Self { activities: W::Activities::NAMES, signals: W::Signals::NAMES, start }
+        let (activities, signals) = (W::Activities::NAMES, W::Signals::NAMES);
+        Self { retention: W::RETENTION, activities, signals, start }
     }
 }
 
@@ -67,74 +73,88 @@ pub(super) struct Replay {
     flow: Flow,
     function: Option<Function>,
     woken: Arc<Woken>,
-    /// The function's encoded output.
-    pub(super) reply: Option<Bytes>,
+    pub(super) ledger: Ledger,
 }
 
 impl Replay {
-    /// Runs the function through a history, up to the first fault.
-    pub(super) fn new(code: Code, id: &EntityId, history: &History) -> Self {
+    /// Runs the function through a history, up to the first fault. Some code has `handled` that
+    /// many of the records before.
+    pub(super) fn new(code: Code, id: &EntityId, history: &History, handled: usize) -> Self {
         let flow = Flow {
-            progress: Rc::new(RefCell::new(Progress::new(id, history))),
+            execution: Rc::new(RefCell::new(Execution::new(id))),
             undo: Rc::default(),
             activities: code.activities,
             signals: code.signals,
         };
-        let mut replay = Self { code, flow, function: None, woken: Arc::default(), reply: None };
-        history.records.iter().for_each(|record| replay.feed(record));
+        let (woken, ledger) = Default::default();
+        let mut replay = Self { code, flow, function: None, woken, ledger };
+        replay.catch_up(history, (0, handled));
         replay
     }
 
-    pub(super) fn progress(&self) -> RefMut<'_, Progress> {
-        self.flow.progress.borrow_mut()
+    /// Continues the function with the records from a position on.
+    pub(super) fn catch_up(&mut self, history: &History, (from, handled): (usize, usize)) {
+        self.execution().steps.last = history.last_step;
+        self.execution().steps.expect(&history.records[from..]);
+        for (position, record) in history.records.iter().enumerate().skip(from) {
+            self.feed(record, position >= handled);
+        }
     }
 
-    /// Continues the function with one event, as far as it gets.
-    pub(super) fn feed(&mut self, record: &Record) {
-        if self.progress().fault.is_some() {
+    pub(super) fn execution(&self) -> RefMut<'_, Execution> {
+        self.flow.execution.borrow_mut()
+    }
+
+    /// Continues the function with one record, as far as it gets.
+    pub(super) fn feed(&mut self, record: &Record, is_live: bool) {
+        self.ledger.add(record);
+        let mut execution = self.flow.execution.borrow_mut();
+        if execution.fault.is_some() {
             return;
         }
-        if let Record::Began { step, what, .. } = record {
-            let mut progress = self.progress();
-            if progress.expected.front().is_some_and(|it| it.iter().any(|it| it.step == *step)) {
-                let does = if self.reply.is_some() { "returns" } else { "waits" };
-                progress.fail(
-                    format!("workflow step {step} was {what}, but the code now {does}"),
-                    Some(*step),
-                );
+        if let Some(step) = record.step() {
+            let does = if execution.end.is_some() { "returns" } else { "waits" };
+            let missed = execution.steps.unmatched().next().filter(|it| it.step == step);
+            let what = missed.map(|recorded| recorded.what.to_string());
+            if let Some(what) = what {
+                let reason = format!("workflow step {step} was {what}, but the code now {does}");
+                execution.fail(reason, Some(step));
             }
             return;
         }
-        self.progress().receive(record);
+        execution.is_live = is_live;
+        execution.receive(record, self.code.signals);
+        drop(execution);
         if let Record::Started { version, input, .. } = record {
             self.function = Some((self.code.start)(*version, input.clone(), self.flow.clone()));
             self.woken.0.store(true, Relaxed);
         }
-        let ran = catch_unwind(AssertUnwindSafe(|| self.run()))
-            .unwrap_or_else(|panic| Err(format!("the workflow panicked: {}", panic_text(&*panic))));
-        if let Err(reason) = ran {
-            self.progress().fail(reason, None);
+        let run = || catch_unwind(AssertUnwindSafe(|| self.run())).map_err(|it| panic_text(&*it));
+        if let Err(reason) = isolated(run).and_then(|ran| ran) {
+            self.execution().fail(reason, None);
         }
     }
 
-    /// Polls the function until it returns or nothing that it awaits is ready.
+    /// Polls the function until it ends or nothing that it awaits is ready.
     fn run(&mut self) -> Result<(), String> {
         let Some(mut function) = self.function.take() else { return Ok(()) };
         let waker = Waker::from(self.woken.clone());
         for _ in 0..MAX_POLLS {
             // A combinator that has yielded must first poll the rest of its futures.
             if !self.woken.0.load(Relaxed) {
-                let Some(granted) = self.progress().grant() else {
+                let Some(granted) = self.execution().waits.grant(self.ledger.is_revised) else {
                     self.function = Some(function);
                     let foreign =
                         "the workflow's code awaits a future that is not a step of its `Flow`";
-                    return if self.progress().is_waiting() { Ok(()) } else { Err(foreign.into()) };
+                    let is_waiting = self.execution().waits.is_waiting();
+                    return if is_waiting { Ok(()) } else { Err(foreign.into()) };
                 };
                 granted.wake();
             }
             self.woken.0.store(false, Relaxed);
             let polled = function.as_mut().poll(&mut Context::from_waker(&waker));
-            self.progress().granted = None;
+            let mut execution = self.execution();
+            execution.waits.granted = None;
             if let Poll::Ready(reply) = polled {
                 let reply = reply.map_err(|error| error.to_string())?;
                 if reply.len() > MAX_VALUE_BYTES {
@@ -142,10 +162,9 @@ impl Replay {
                         "the workflow's output exceeds the limit of {MAX_VALUE_BYTES} bytes"
                     ));
                 }
-                self.reply = Some(reply);
-                return Ok(());
+                execution.end.get_or_insert(End::Returned(reply));
             }
-            if self.progress().fault.is_some() {
+            if execution.end.is_some() || execution.fault.is_some() {
                 return Ok(());
             }
         }
@@ -155,7 +174,9 @@ impl Replay {
 
 impl Drop for Replay {
     fn drop(&mut self) {
-        // A compensation can hold the flow that holds it.
-        self.flow.undo.take();
+        // A compensation can hold the flow that holds it. The application's destructors must not
+        // fail the command of another run.
+        let parts = AssertUnwindSafe((self.function.take(), self.flow.undo.take()));
+        let _ = catch_unwind(move || drop(parts));
     }
 }

@@ -1,17 +1,29 @@
-//! Waiting for a workflow's output.
+//! Reading a workflow's output and progress.
 
-use futures_util::StreamExt;
+use std::sync::Arc;
 
-use super::{definition::Workflow, history::History, run::Run};
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt};
+
+use super::{
+    commands::{ReadProgress, Status, WorkflowStatus},
+    definition::{Progress, Workflow},
+    history::History,
+    record::Record,
+    run::Run,
+};
 use crate::{
-    codec::command::decode_reply,
+    codec::{CodecError, command::decode_reply},
     entity::error::AskError,
     runtime::entity_ref::EntityRef,
     services::{
-        query::{entity::PastState, error::QueryError},
-        watch::Watch,
+        query::{change::Action, entity::PastState, error::QueryError},
+        watch::{Watch, reader::Connection},
     },
 };
+
+/// The names of the events that end a run.
+const ENDINGS: &[&str] = &["finished", "terminated"];
 
 /// The reason why a workflow's output is unavailable.
 #[derive(Debug, thiserror::Error)]
@@ -26,36 +38,100 @@ pub enum WorkflowError {
     /// The workflow's entity cannot be watched, or its output cannot be decoded.
     #[error(transparent)]
     Watch(#[from] QueryError),
+    /// The run cannot continue, for this reason, until its code or an operator changes that.
+    #[error("the workflow is quarantined: {0}")]
+    Quarantined(String),
 }
 
 impl<W: Workflow> EntityRef<Run<W>> {
     /// Waits until the workflow has been started and has ended, and returns its output.
     ///
-    /// The wait has no time limit, and continues across failovers. Dropping the future has no
-    /// effect on the workflow.
+    /// The wait has no time limit, continues across failovers and
+    /// [continuations](super::Flow::continue_as_new), and does not keep the run in memory. Dropping
+    /// the future has no effect on the workflow.
     ///
     /// # Errors
     ///
-    /// Returns [`WorkflowError`] if the workflow was terminated or deleted, or if
-    /// [`watch_state`](Self::watch_state) fails.
+    /// Returns [`WorkflowError`] if the workflow was terminated, deleted or quarantined, or if a
+    /// [`watch`](Self::watch) of it fails.
     pub async fn result(&self) -> Result<W::Reply, WorkflowError> {
-        result::<W>(self.watch_state()).await
+        result::<W, _>(Arc::new(self.clone()), || self.ask(Status::default()).into_future()).await
     }
 }
 
-/// Follows a workflow's states until it ends.
-pub(crate) async fn result<W: Workflow>(
-    mut states: Watch<PastState<History>>,
-) -> Result<W::Reply, WorkflowError> {
+impl<W: Progress> EntityRef<Run<W>> {
+    /// Returns the value of the run's last [`set_progress`](super::Flow::set_progress), if there was
+    /// one. The value remains after the run has ended.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a read, or with [`AskError::Codec`] if the value has another type.
+    pub async fn progress(&self) -> Result<Option<W::Value>, AskError> {
+        progress::<W>(self.ask(ReadProgress).await?)
+    }
+}
+
+pub(crate) fn progress<W: Progress>(json: Option<String>) -> Result<Option<W::Value>, AskError> {
+    json.map(|json| serde_json::from_str(&json)).transpose().map_err(|error| {
+        let (name, reason) = ("progress".to_owned(), error.to_string());
+        AskError::Codec(CodecError::Malformed { name, version: 1, reason })
+    })
+}
+
+/// Waits for a workflow's output. Only its `status` and the event that ends it are transferred.
+pub(crate) async fn result<W: Workflow, F>(
+    run: Arc<dyn Connection>,
+    status: impl Fn() -> F,
+) -> Result<W::Reply, WorkflowError>
+where
+    F: Future<Output = Result<WorkflowStatus<W::Reply>, AskError>>,
+{
+    loop {
+        return match wait::<W, F>(&run, &status).await {
+            // The run has continued as new, or has a snapshot after its end.
+            Err(WorkflowError::Watch(QueryError::MissedEvents { .. })) => continue,
+            Err(WorkflowError::Watch(QueryError::Failed(AskError::Quarantined {
+                reason, ..
+            }))) => Err(WorkflowError::Quarantined(reason.to_string())),
+            result => result,
+        };
+    }
+}
+
+async fn wait<W: Workflow, F>(
+    run: &Arc<dyn Connection>,
+    status: &impl Fn() -> F,
+) -> Result<W::Reply, WorkflowError>
+where
+    F: Future<Output = Result<WorkflowStatus<W::Reply>, AskError>>,
+{
     let failed = |error| WorkflowError::Watch(QueryError::Failed(error));
-    while let Some(found) = states.next().await.transpose()? {
-        match found.state.end {
-            Some(Ok(reply)) => {
-                return decode_reply::<W>(&reply).map_err(AskError::Codec).map_err(failed);
-            }
-            Some(Err(reason)) => return Err(WorkflowError::Terminated(reason)),
-            None if found.is_deleted => return Err(WorkflowError::Deleted),
-            None => {}
+    let output = |end: Result<Bytes, String>| {
+        let reply = end.map_err(WorkflowError::Terminated)?;
+        decode_reply::<W>(&reply).map_err(AskError::Codec).map_err(failed)
+    };
+    let mut changes = Watch::named::<Run<W>>(run.clone(), ENDINGS).starting_now().started().await?;
+    let is_running = match status().await {
+        Ok(WorkflowStatus::Finished(output)) => return Ok(output),
+        Ok(WorkflowStatus::Terminated(reason)) => return Err(WorkflowError::Terminated(reason)),
+        Err(error @ AskError::Quarantined { .. }) => return Err(failed(error)),
+        status => matches!(status, Ok(WorkflowStatus::Running)),
+    };
+    // Only a watch tells a deleted run from a new one, and waits for a busy or a standby node.
+    if !is_running {
+        let mut states = Watch::<PastState<History>>::states(run.clone(), None);
+        match states.try_next().await? {
+            Some(PastState { state: History { end: Some(end), .. }, .. }) => return output(end),
+            Some(PastState { is_deleted: true, .. }) => return Err(WorkflowError::Deleted),
+            _ => {}
+        }
+    }
+    while let Some(change) = changes.next().await.transpose()? {
+        match change.action {
+            Action::Event(Record::Finished { reply }) => return output(Ok(reply)),
+            Action::Event(Record::Terminated { reason }) => return output(Err(reason)),
+            Action::Event(_) => {}
+            Action::Deleted | Action::Erased => return Err(WorkflowError::Deleted),
         }
     }
     Err(failed(AskError::ShuttingDown))

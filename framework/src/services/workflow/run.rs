@@ -1,33 +1,33 @@
-//! The entity that stores a workflow, with its command set and handlers.
+//! The entity that stores a workflow, and its handlers.
 
-use std::{
-    any::{Any, TypeId},
-    marker::PhantomData,
-};
+use std::marker::PhantomData;
 
-use duractor_journal::EntityId;
+use duractor_journal::{EntityId, Seq};
 
 use super::{
-    commands::{Answered, Cancel, Resume, Signal, Start, Status, Terminate, WorkflowStatus},
-    definition::{CommandList, Visitor, Workflow},
-    history::{Action, History, Record, StepError, StepResult},
-    progress::{MAX_STEPS, MAX_VALUE_BYTES},
-    replay::{Code, Replay},
-    turn,
+    commands::{
+        Adopt, Answered, Cancel, CancelChild, ChildEnded, Expire, ReadProgress, Resume, Signal,
+        Start, Status, Terminate, WorkflowStatus,
+    },
+    definition::Workflow,
+    history::History,
+    record::{Action, MAX_VALUE_BYTES, Record, StepError},
+    replay::Code,
+    requests::{answer, termination},
+    steps::{MAX_STEPS, MAX_STEPS_TO_END},
+    suspended,
+    turn::Turn,
 };
 use crate::{
-    codec::{
-        CodecError, Schema,
-        command::{Command, decode_reply, encode_reply},
-        declare::CommandLayout,
-    },
+    codec::command::{Command, decode_reply, encode_reply},
     entity::{
         activity_result::Finished,
         context::Context,
         effect::{Effect, Handle, ReplySource},
+        erased::Events,
         erased_effect::ErasedEffect,
         error::AskError,
-        event_sourced::{CommandSet, EventSourced},
+        event_sourced::EventSourced,
         settings::EntitySettings,
         system_state::{Call, Origin, SystemRequest},
     },
@@ -53,96 +53,112 @@ impl<W: Workflow> EventSourced for Run<W> {
     }
 
     fn settings(&self) -> EntitySettings {
-        EntitySettings { multi_site: false, state_version: 1, ..W::settings() }
+        let own = W::settings();
+        // A full outbox would reject a cancellation that has something to compensate.
+        let outbox = own.outbox.max(2 * MAX_STEPS_TO_END);
+        EntitySettings { multi_site: false, state_version: 1, outbox, ..own }
+    }
+
+    fn wants_snapshot(&self, _: &History, record: &Record, _: Seq) -> bool {
+        matches!(record, Record::Continued { .. })
     }
 
     fn check_recovered(id: &EntityId, history: &History) -> Result<(), String> {
-        if history.must_restart {
+        if history.must_restart || !history.is_running() {
             return Ok(());
         }
-        let fault = Replay::new(Code::of::<W>(), id, history).progress().fault.take();
-        fault.map_or(Ok(()), |fault| Err(fault.reason))
+        let replay = suspended::resume(Code::of::<W>(), id, history);
+        let fault = replay.execution().fault.take();
+        fault.map_or(Ok(()), |fault| Err(fault.reason))?;
+        suspended::suspend(replay, history, Vec::new());
+        Ok(())
     }
 }
 
 impl<W: Workflow> Run<W> {
-    fn effect<R>(effect: ErasedEffect, reply: R) -> Effect<Self, R> {
+    fn effect<R>(records: Vec<Record>, requests: Vec<SystemRequest>, reply: R) -> Effect<Self, R> {
+        let events = Events::many(records);
+        let effect = ErasedEffect { events, requests, ..ErasedEffect::default() };
         Effect { effect, reply: ReplySource::Ready(reply) }
     }
 
     fn reject<R>(error: AskError, reply: R) -> Effect<Self, R> {
-        let requests = vec![SystemRequest::Invalid(error)];
-        Self::effect(ErasedEffect { requests, ..ErasedEffect::default() }, reply)
+        Self::effect(Vec::new(), vec![SystemRequest::Invalid(error)], reply)
     }
 
-    /// Continues the function with a caller's event.
-    fn accept(
+    /// Passes an event to the function. Replies with the default if that has returned.
+    fn turn<R: Default>(
         history: &History,
-        event: Result<Record, CodecError>,
         context: &Context,
-    ) -> Effect<Self, bool> {
-        match event {
-            Ok(event) => Self::effect(Self::turn(history, Some(event), context), true),
-            Err(error) => Self::reject(AskError::Codec(error), false),
+        event: impl FnOnce(&mut Turn<'_>) -> R,
+    ) -> Effect<Self, R> {
+        if history.end.is_some() {
+            return Effect::reply(R::default());
         }
+        let mut turn = Turn::begin(Code::of::<W>(), history, context);
+        let reply = if turn.has_returned() { R::default() } else { event(&mut turn) };
+        Effect { effect: turn.finish(), reply: ReplySource::Ready(reply) }
     }
+}
 
-    /// Continues the function with the result of a call or a delivery, if that is still a step.
-    fn end_step(
-        history: &History,
-        (action, number): (Action, u64),
-        result: StepResult,
-        context: &Context,
-    ) -> Effect<Self, ()> {
-        let is_step = |(_, recorded): &(u32, u64)| *recorded == number;
-        let Some((step, _)) = history.steps(action).find(is_step) else { return Effect::reply(()) };
-        let event = Record::Ended { at: context.now(), step, result };
-        Self::effect(Self::turn(history, Some(event), context), ())
+fn cancel(turn: &mut Turn<'_>, context: &Context) {
+    if !turn.replay().ledger.is_cancelled {
+        turn.feed(Record::Cancelled { at: context.now() });
     }
+}
 
-    fn turn(history: &History, event: Option<Record>, context: &Context) -> ErasedEffect {
-        turn::take(Code::of::<W>(), history, event, context)
-    }
+/// Returns the sender and the number of the delivery that is being handled.
+fn delivery(context: &Context) -> Option<(&EntityId, u64)> {
+    let Origin::Delivery { from, number, .. } = context.origin.as_deref()? else { return None };
+    Some((from, *number))
 }
 
 impl<W: Workflow> Handle<Start<W>> for Run<W> {
     fn handle(&self, history: &History, start: Start<W>, context: &Context) -> Effect<Self, bool> {
-        if history.is_running() || history.end.is_some() {
+        if history.has_started() {
             return Effect::reply(false);
         }
-        let started = |input| Record::Started { at: context.now(), version: W::VERSION, input };
-        Self::accept(history, Call::for_storage(&start).map(|call| started(call.payload)), context)
+        match Call::for_storage(&start) {
+            Ok(call) => Self::turn(history, context, |turn| {
+                turn.start((call.version, call.payload), None);
+                true
+            }),
+            Err(error) => Self::reject(AskError::Codec(error), false),
+        }
     }
 }
 
 impl<W: Workflow, S: Command> Handle<Signal<S>> for Run<W> {
     fn handle(&self, history: &History, it: Signal<S>, context: &Context) -> Effect<Self, bool> {
-        if history.end.is_some() {
-            return Effect::reply(false);
-        }
-        let signals = history.records.iter().filter(|it| matches!(it, Record::Signalled { .. }));
-        if signals.count() >= MAX_STEPS {
-            let entity = context.id().clone();
-            let error = AskError::LimitReached { entity, what: "signals".into(), limit: MAX_STEPS };
-            return Self::reject(error, false);
-        }
-        let signalled = |Call { command: name, version, payload }| Record::Signalled {
-            at: context.now(),
-            name,
-            version,
-            payload,
+        let Call { command: name, version, payload } = match Call::for_storage(&it) {
+            Ok(call) => call,
+            Err(error) => return Self::reject(AskError::Codec(error), false),
         };
-        Self::accept(history, Call::for_storage(&it).map(signalled), context)
+        let mut is_full = false;
+        let effect = Self::turn(history, context, |turn| {
+            is_full = turn.replay().ledger.signals >= MAX_STEPS;
+            if !is_full {
+                turn.feed(Record::Signalled { at: context.now(), name, version, payload });
+            }
+            true
+        });
+        if !is_full {
+            return effect;
+        }
+        let (entity, what) = (context.id().clone(), "signals".into());
+        Self::reject(AskError::LimitReached { entity, what, limit: MAX_STEPS }, false)
     }
 }
 
 impl<W: Workflow> Handle<Cancel> for Run<W> {
     fn handle(&self, history: &History, _: Cancel, context: &Context) -> Effect<Self, bool> {
-        let is_cancelled = history.records.iter().any(|it| matches!(it, Record::Cancelled { .. }));
-        if is_cancelled || !history.is_running() {
-            return Effect::reply(is_cancelled);
+        if !history.is_running() {
+            return Effect::reply(false);
         }
-        Self::accept(history, Ok(Record::Cancelled { at: context.now() }), context)
+        Self::turn(history, context, |turn| {
+            cancel(turn, context);
+            true
+        })
     }
 }
 
@@ -165,17 +181,24 @@ impl<W: Workflow> Handle<Status<W>> for Run<W> {
     }
 }
 
+impl<W: Workflow> Handle<ReadProgress> for Run<W> {
+    fn handle(&self, run: &History, _: ReadProgress, _: &Context) -> Effect<Self, Option<String>> {
+        Effect::reply(run.progress().map(str::to_owned))
+    }
+}
+
 impl<W: Workflow, A: Command> Handle<Finished<A>> for Run<W> {
     fn handle(&self, history: &History, done: Finished<A>, context: &Context) -> Effect<Self, ()> {
         let Some(Origin::Activity { number, .. }) = context.origin.as_deref() else {
             return Effect::reply(());
         };
         let result = match done.result.map(|reply| encode_reply::<A>(&reply)) {
+            Ok(Ok(reply)) if reply.len() > MAX_VALUE_BYTES => Err(StepError::ReplyLost),
             Ok(Ok(reply)) => Ok(reply),
             Ok(Err(error)) => return Self::reject(AskError::Codec(error), ()),
             Err(failure) => Err(StepError::Activity(failure)),
         };
-        Self::end_step(history, (Action::Call, *number), result, context)
+        Self::turn(history, context, |turn| turn.end_step((Action::Call, *number), result))
     }
 }
 
@@ -188,96 +211,83 @@ impl<W: Workflow> Handle<Answered> for Run<W> {
             }
             result => result.map_err(StepError::Undelivered),
         };
-        Self::end_step(history, (Action::Ask, number), result, context)
+        Self::turn(history, context, |turn| {
+            // A child that has received its start sends the result itself.
+            if let Err(StepError::Undelivered(_)) = result {
+                turn.end_step((Action::Child, number), result.clone());
+            }
+            turn.end_step((Action::Ask, number), result);
+        })
+    }
+}
+
+impl<W: Workflow> Handle<Adopt> for Run<W> {
+    fn handle(&self, history: &History, it: Adopt, context: &Context) -> Effect<Self, ()> {
+        let Adopt(seed, version, input) = it;
+        let Some((parent, number)) = delivery(context) else { return Effect::reply(()) };
+        let adopted = Record::Adopted { parent: parent.clone(), number, seed };
+        if !history.has_started() {
+            if let Err(error) = W::decode(version, &input) {
+                return Self::reject(AskError::Codec(error), ());
+            }
+            return Self::turn(history, context, |turn| {
+                turn.feed(adopted);
+                turn.start((version, input), Some(seed));
+            });
+        }
+        // A parent that has lost the step in a restore takes it again, with the same seed.
+        let is_own = history.parent().is_some_and(|it| (&it.id, it.seed) == (parent, seed));
+        let result = match history.end.clone() {
+            _ if !is_own => Err(StepError::AlreadyStarted),
+            Some(end) => end.map_err(StepError::ChildTerminated),
+            None => return Self::effect(vec![adopted], Vec::new(), ()),
+        };
+        Self::effect(Vec::new(), vec![answer(parent, number, result)], ())
+    }
+}
+
+impl<W: Workflow> Handle<CancelChild> for Run<W> {
+    fn handle(&self, history: &History, it: CancelChild, context: &Context) -> Effect<Self, ()> {
+        let Some((parent, _)) = delivery(context) else { return Effect::reply(()) };
+        if history.parent().is_some_and(|own| (&own.id, own.number) == (parent, it.0)) {
+            return Self::turn(history, context, |turn| cancel(turn, context));
+        }
+        let deleted = Err(StepError::ChildTerminated("it was deleted".to_owned()));
+        Self::effect(Vec::new(), vec![answer(parent, it.0, deleted)], ())
+    }
+}
+
+impl<W: Workflow> Handle<ChildEnded> for Run<W> {
+    fn handle(&self, history: &History, it: ChildEnded, context: &Context) -> Effect<Self, ()> {
+        Self::turn(history, context, |turn| turn.end_step((Action::Child, it.0), it.1))
     }
 }
 
 impl<W: Workflow> Handle<Resume> for Run<W> {
     fn handle(&self, history: &History, _: Resume, context: &Context) -> Effect<Self, ()> {
-        Self::effect(Self::turn(history, None, context), ())
+        match &history.end {
+            // An operator has terminated the run while it was quarantined.
+            Some(Err(reason)) => {
+                Self::effect(Vec::new(), termination(Code::of::<W>(), history, reason), ())
+            }
+            _ => Self::turn(history, context, |_| ()),
+        }
     }
 }
 
 impl<W: Workflow> Handle<Terminate> for Run<W> {
     fn handle(&self, history: &History, it: Terminate, _: &Context) -> Effect<Self, bool> {
-        match history.is_running() {
-            true => Self::effect(turn::terminate(it.reason), true),
-            false => Effect::reply(false),
+        if !history.is_running() {
+            return Effect::reply(false);
         }
+        let requests = termination(Code::of::<W>(), history, &it.reason);
+        Self::effect(vec![Record::Terminated { reason: it.reason }], requests, true)
     }
 }
 
-/// A command that a run accepts.
-struct Accepted {
-    id: TypeId,
-    schema: Schema,
-    layout: CommandLayout,
-    door: fn(&str) -> Option<Box<dyn Any>>,
-}
-
-/// A visitor that lists the commands of `Run<W>`.
-struct Listing<W> {
-    commands: Vec<Accepted>,
-    /// The activities, whose replies are stored in the history.
-    activities: Vec<CommandLayout>,
-    is_signal: bool,
-    workflow: PhantomData<W>,
-}
-
-impl<W: Workflow> Listing<W> {
-    fn new() -> Self {
-        let (commands, activities) = Default::default();
-        let mut listing = Self { commands, activities, is_signal: false, workflow: PhantomData };
-        listing.add::<Start<W>>();
-        listing.add::<Cancel>();
-        listing.add::<Status<W>>();
-        listing.add::<Resume>();
-        listing.add::<Answered>();
-        listing.add::<Terminate>();
-        W::Activities::visit(&mut listing);
-        listing.is_signal = true;
-        W::Signals::visit(&mut listing);
-        listing
-    }
-
-    fn add<C: Command>(&mut self)
-    where
-        Run<W>: Handle<C>,
-    {
-        self.commands.push(Accepted {
-            id: TypeId::of::<C>(),
-            schema: C::schema(),
-            layout: CommandLayout::of::<C>(),
-            door: <(C,) as CommandSet<Run<W>>>::door,
-        });
-    }
-}
-
-impl<W: Workflow> Visitor for Listing<W> {
-    fn visit<C: Command>(&mut self) {
-        if self.is_signal {
-            return self.add::<Signal<C>>();
-        }
-        self.add::<Finished<C>>();
-        self.activities.push(CommandLayout::of::<C>());
-    }
-}
-
-impl<W: Workflow> CommandSet<Self> for Run<W> {
-    fn contains(command: TypeId) -> bool {
-        Listing::<W>::new().commands.iter().any(|it| it.id == command)
-    }
-
-    fn schemas() -> Vec<Schema> {
-        Listing::<W>::new().commands.iter().map(|it| it.schema).collect()
-    }
-
-    fn layouts() -> Vec<CommandLayout> {
-        let Listing { commands, activities, .. } = Listing::<W>::new();
-        commands.iter().map(|it| it.layout).chain(activities).collect()
-    }
-
-    fn door(name: &str) -> Option<Box<dyn Any>> {
-        Listing::<W>::new().commands.iter().find_map(|it| (it.door)(name))
+impl<W: Workflow> Handle<Expire> for Run<W> {
+    fn handle(&self, history: &History, _: Expire, _: &Context) -> Effect<Self, ()> {
+        let effect = ErasedEffect { delete: history.end.is_some(), ..ErasedEffect::default() };
+        Effect { effect, reply: ReplySource::Ready(()) }
     }
 }

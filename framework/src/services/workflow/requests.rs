@@ -1,0 +1,72 @@
+//! The reminders, deliveries and cancellations that a run asks of its entity.
+
+use std::sync::Arc;
+
+use duractor_journal::{EntityId, Tenant, Timestamp};
+
+use super::{
+    commands::{ChildEnded, Expire, Resume},
+    history::{History, Parent},
+    record::{StepError, StepResult},
+    replay::Code,
+};
+use crate::{
+    codec::command::Command,
+    entity::{
+        error::AskError,
+        system_state::{
+            Call, SystemRequest, Then, When,
+            activities::{CallFilter, Stop},
+        },
+    },
+};
+
+const RESUME: &str = "resume";
+const EXPIRE: &str = "expire";
+
+fn with_call(command: &impl Command, request: impl FnOnce(Call) -> SystemRequest) -> SystemRequest {
+    Call::of(command).map_or_else(|error| SystemRequest::Invalid(AskError::Codec(error)), request)
+}
+
+fn remind(name: &str, when: When, command: &impl Command) -> SystemRequest {
+    with_call(command, |call| SystemRequest::Remind { name: name.into(), when, every_ms: 0, call })
+}
+
+/// Sets or cancels the reminder for the run's next turn.
+pub(super) fn resume(due: Option<Timestamp>) -> SystemRequest {
+    match due {
+        Some(due) => remind(RESUME, When::At(due), &Resume),
+        None => SystemRequest::CancelReminder { name: RESUME.to_owned() },
+    }
+}
+
+pub(super) fn deliver(to: EntityId, command: &impl Command, then: Option<Then>) -> SystemRequest {
+    with_call(command, |call| SystemRequest::Deliver { to, call, then })
+}
+
+pub(super) fn cancel_call(number: u64) -> SystemRequest {
+    SystemRequest::ChangeCall { number, stop: Some(Stop::Cancelled) }
+}
+
+/// Ends the step of a parent's delivery. The parent ignores all but the first result.
+pub(super) fn answer(parent: &EntityId, number: u64, result: StepResult) -> SystemRequest {
+    // The entity adds its tenant to the receivers of its deliveries.
+    let to = Tenant::DEFAULT.entity_id(parent.kind(), parent.local_key());
+    deliver(to.unwrap_or_else(|_| parent.clone()), &ChildEnded(number, result), None)
+}
+
+/// Returns the requests of a run that ends.
+pub(super) fn ending(code: Code, parent: Option<Parent>, result: StepResult) -> Vec<SystemRequest> {
+    let answer = parent.map(|parent| answer(&parent.id, parent.number, result));
+    let after = code.retention.map(|it| it.as_millis().try_into().unwrap_or(u64::MAX));
+    let expire = after.map(|after| remind(EXPIRE, When::After(after), &Expire));
+    [Some(resume(None)), answer, expire].into_iter().flatten().collect()
+}
+
+/// Returns the requests of a run that an operator has ended.
+pub(super) fn termination(code: Code, history: &History, reason: &str) -> Vec<SystemRequest> {
+    let result = Err(StepError::ChildTerminated(reason.to_owned()));
+    let mut requests = ending(code, history.parent(), result);
+    requests.push(SystemRequest::CancelCalls(CallFilter(Arc::new(|_| true))));
+    requests
+}

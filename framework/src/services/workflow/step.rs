@@ -1,0 +1,98 @@
+//! The future of one step.
+
+use std::{
+    cell::RefCell,
+    panic::Location,
+    pin::Pin,
+    rc::Rc,
+    task::{Context, Poll},
+};
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::{
+    execution::Execution,
+    record::{Action, Signature, StepError},
+    steps::{Planned, Work},
+    waits::Value,
+};
+use crate::codec::CodecError;
+
+/// A function that decodes a step's value from its version and bytes.
+pub(super) type Read<T> = fn(u16, &[u8]) -> Result<T, CodecError>;
+
+/// A future for the result of one step of a workflow.
+#[must_use = "await the step to learn its result"]
+pub struct Step<T> {
+    pub(super) execution: Rc<RefCell<Execution>>,
+    pub(super) wait: u32,
+    /// Set for a call, a command or a child.
+    pub(super) step: Option<(u32, Signature)>,
+    pub(super) read: Read<T>,
+}
+
+/// Plans a step without an input, whose caller is the application.
+#[track_caller]
+pub(super) fn plan(action: Action, name: &str, digest: u64, work: Work) -> Planned {
+    let site = Location::caller();
+    let position = u64::from(site.line()) << 32 | u64::from(site.column());
+    let site = xxh3_64_with_seed(site.file().as_bytes(), position) as u32;
+    let what = Signature { action, name: name.to_owned(), version: 0, digest };
+    Planned { what, input: digest, site, work }
+}
+
+/// Decodes the value of a step or a signal. If that fails, the run cannot continue.
+pub(super) fn decode<T>(
+    execution: &RefCell<Execution>,
+    step: Option<&(u32, Signature)>,
+    read: Read<T>,
+    (version, bytes): Value,
+) -> Option<T> {
+    let failed = |error: CodecError| {
+        let of =
+            step.map_or("a signal".into(), |(step, what)| format!("workflow step {step}, {what}"));
+        let reason = format!("cannot decode the payload of {of}: {error}");
+        execution.borrow_mut().fail(reason, step.map(|(step, _)| *step));
+    };
+    read(version, &bytes).map_err(failed).ok()
+}
+
+impl<T> Step<T> {
+    /// Prevents further attempts of a [call](super::Flow::call), or sends [`Cancel`](super::Cancel)
+    /// to a [child](super::Flow::child). It has no effect on other steps.
+    ///
+    /// Await the step afterwards: a running attempt can still succeed, and a child still has an
+    /// output.
+    #[track_caller]
+    pub fn cancel(self) -> Self {
+        match &self.step {
+            Some((step, what)) if what.action == Action::Call => {
+                let work = Work::CancelCall(*step);
+                let planned = plan(Action::CancelCall, &what.name, (*step).into(), work);
+                self.execution.borrow_mut().begin(planned);
+            }
+            Some((step, _)) => self.execution.borrow_mut().cancel_child(*step),
+            None => {}
+        }
+        self
+    }
+}
+
+impl<T> Future for Step<T> {
+    type Output = Result<T, StepError>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let polled = {
+            let Execution { waits, is_shielded, fault, .. } = &mut *self.execution.borrow_mut();
+            fault.is_none().then(|| waits.poll(self.wait, context.waker(), *is_shielded)).flatten()
+        };
+        let read = |value| decode(&self.execution, self.step.as_ref(), self.read, value);
+        polled.and_then(|result| result.map(read).transpose()).map_or(Poll::Pending, Poll::Ready)
+    }
+}
+
+impl<T> Drop for Step<T> {
+    fn drop(&mut self) {
+        self.execution.borrow_mut().waits.remove(self.wait);
+    }
+}
