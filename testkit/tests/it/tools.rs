@@ -348,6 +348,11 @@ mod slow {
     }
 
     #[test]
+    fn steps() {
+        bench("steps --sequence 2,4 --fan-out 4 --total 8", 3, "steps_per_s cpu_us");
+    }
+
+    #[test]
     #[ignore = "slow; .ci/full runs it"]
     fn open() {
         let results = bench("open --events 500,1000", 4, "open_ms rss_mib log_mib");

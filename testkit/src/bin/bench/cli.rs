@@ -52,6 +52,7 @@ pub(crate) enum Benchmark {
     Recover(Recover),
     Spawn(Spawn),
     Backlog(Backlog),
+    Steps(Steps),
     Open(Open),
     Soak(Soak),
     Commands(Commands),
@@ -422,6 +423,23 @@ pub(crate) struct Backlog {
     /// Number of calls.
     #[arg(long, default_value_t = 100_000, value_parser = count)]
     pub calls: usize,
+}
+
+/// Workflows: the cost of one step, by the size of its run.
+///
+/// One run at a time calls an activity that returns at once. `cpu_us` is the process's CPU time per
+/// step, and `cpu_ratio` compares it with that of the first size.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Steps {
+    /// Numbers of steps that follow one another. Each value produces one result.
+    #[arg(long, value_delimiter = ',', default_value = "100,4000", value_parser = count)]
+    pub sequence: Vec<usize>,
+    /// Numbers of steps that begin at once. Each value produces one result.
+    #[arg(long, value_delimiter = ',', default_value = "100,1000", value_parser = count)]
+    pub fan_out: Vec<usize>,
+    /// Number of steps in all runs of one size.
+    #[arg(long, default_value_t = 12_000, value_parser = count)]
+    pub total: usize,
 }
 
 /// Startup: time and memory needed to open a log, by log size.

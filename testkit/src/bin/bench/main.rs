@@ -15,7 +15,7 @@
 //! | `load` | opening and filling a log |
 //! | `entity` | the entity used by the benchmarks, and a node that hosts it |
 //! | `in_process` | nodes and clusters in this process |
-//! | `append`, `ask`, `replay`, `recover`, `spawn`, `backlog`, `open`, `soak`, `admin`, `backup`, `standby`, `project/` | one benchmark each |
+//! | `append`, `ask`, `replay`, `recover`, `spawn`, `backlog`, `steps`, `open`, `soak`, `admin`, `backup`, `standby`, `project/` | one benchmark each |
 //! | `cluster/` | benchmarks on clusters of real processes |
 //! | `all` | runs every benchmark in sequence |
 //! | `draw`, `chart` | charts of the results |
@@ -45,6 +45,7 @@ mod run;
 mod soak;
 mod spawn;
 mod standby;
+mod steps;
 mod system;
 mod tool;
 
@@ -107,6 +108,7 @@ pub(crate) async fn perform(run: &Run, benchmark: &Benchmark) -> Result<(), Fail
         Benchmark::Recover(args) => recover::run(run, args).await,
         Benchmark::Spawn(args) => spawn::run(run, args).await,
         Benchmark::Backlog(args) => backlog::run(run, args).await,
+        Benchmark::Steps(args) => steps::run(run, args).await,
         Benchmark::Open(args) => open::run(run, args).await,
         Benchmark::Soak(args) => soak::run(run, args).await,
         Benchmark::Admin(args) => admin::run(run, args).await,
