@@ -2,6 +2,55 @@
 //!
 //! Every number is a newtype. Sequence numbers, positions and terms are all `u64`, and confusing
 //! them could lose data.
+//!
+//! # An entity's stream
+//!
+//! A *sequence number* (`Seq`) identifies an event within its entity's stream. The first event is
+//! 1, there are no gaps, and the numbers of deleted events are never reused. An event is
+//! *speculative* once the entity has applied it, *accepted* once it is submitted to the journal,
+//! and *committed* once it is durable. Events up to `deleted_to` are deleted.
+//!
+//! ```text
+//! deleted_to ≤ oldest kept snapshot ≤ snapshot seq ≤ committed seq ≤ accepted seq ≤ speculative seq
+//!              └──── if events are deleted after snapshots ────┘
+//! ```
+//!
+//! - Events are deleted only after the snapshot that replaces them is durable. If that snapshot is
+//!   later lost, the entity is quarantined rather than recovered from the remaining events.
+//! - A batch takes effect only if its `expected_seq` equals the entity's newest event when the log
+//!   entry is applied. This rejects a second writer, or an incarnation that has missed events.
+//! - If an accepted batch is rejected, all batches after it fail too, and the accepted number falls
+//!   back to the committed one, which never decreases.
+//!
+//! The committed number is stored in `Batch` frames and `deleted_to` in `Delete` frames, and each
+//! file's index has both for every entity. This pair is the entity's `Head`. The snapshots' numbers
+//! are in the snapshot store. The accepted and speculative numbers exist only in memory, and differ
+//! only while the entity handles a command or a batch waits for the wakeup index.
+//!
+//! # A shard's commit order
+//!
+//! A *position* (`Position`) identifies a record within its shard's commit order. It packs a Raft
+//! log index (48 bits) and an offset within that entry (16 bits), so it has gaps (decision 0004).
+//! Readers see a position once it is applied. Entries up to *purged* have left the Raft log, but
+//! their events remain in sealed files.
+//!
+//! A node writes under a *writer epoch*. Applying its claim of a shard sets the current epoch to
+//! the greater of the Raft term and the previous epoch plus one. In a restored lineage (decision
+//! 0050), terms start at the lineage's number, and log indexes at 65,536 times that.
+//!
+//! ```text
+//! tail cursor ≤ last batch ≤ applied ≤ committed ≤ last log id of the leader
+//! purged ≤ applied ≤ durable ≤ last log id                      on one replica
+//! position of a frame < position of the next frame in the same shard
+//! epoch of a node     ≤ current epoch; if it is less, the node's writes are rejected
+//! ```
+//!
+//! A frame's header has its position and its writer epoch. `Entry` frames store log indexes and
+//! Raft terms, and `Vote` frames the current term. *Applied* is stored in `Applied` frames, which
+//! are written with later group commits, and *purged* in `Group` frames and the rows of sealed
+//! files. These markers and rows also carry the current epoch. *Durable* and *committed* exist only
+//! in memory. A tail cursor is in its reader's memory or, for a projection, in the read model or an
+//! entity of the shard.
 
 use std::{
     fmt,

@@ -37,6 +37,28 @@
 //! `sealed.rs`, and the rule for the end of the log in `scan.rs`. Encrypted frames are in
 //! `framing.rs`, compressed or encrypted sealed files in `packed.rs`, tiered files in `tier/`, and the event index in
 //! `event_index/stored.rs`.
+//!
+//! # A node's files
+//!
+//! Segment numbers and byte offsets are local to the node, change when files are rewritten, and are
+//! not visible outside `journal/src/log`. Segments are numbered from 1 without gaps. A sealed
+//! file's name gives the range of segments that it contains, and its *generation*, which counts the
+//! rewrites. A frame's `flush` is the offset at which its group commit began; all earlier data was
+//! durable then. A frame's offset is also an input to its checksum. `end`, where the next group
+//! commit goes, is found by a scan at startup, and `capacity` is the file's length.
+//!
+//! ```text
+//! flush of a frame ≤ its offset < end ≤ capacity
+//! flush of a frame ≤ flush of the next frame in the same segment
+//! each segment number up to the newest belongs to one sealed file or one segment, never both
+//! sealed files precede all segments, except that a checkpoint may lie between segments
+//! ```
+//!
+//! - If a valid frame has a `flush` beyond the point at which the chain of valid frames ends, the
+//!   data at that point was once durable. That indicates corruption rather than a torn tail. See
+//!   decision 0002.
+//! - If two sealed files overlap after a crash, the wider and newer one is kept and the other is
+//!   removed. A segment that is covered by a sealed file is also removed.
 
 pub(crate) mod format;
 pub(crate) mod read;
