@@ -17,6 +17,8 @@ use crate::{
 
 /// The end of the name of every [`Finished`] command.
 pub(crate) const SUFFIX: &str = "#finished";
+/// The length to which the description of a lost reply is shortened. It may quote the reply.
+const MAX_CAUSE_CHARS: usize = 500;
 
 /// The command that returns the result of a [call](crate::Effect::call) to the entity that made it.
 /// The entity handles it exactly once per call.
@@ -40,7 +42,8 @@ pub enum ActivityFailure {
     /// The activity returned a [final error](crate::activity::ActivityError::reject).
     #[error("the call was rejected: {0}")]
     Rejected(String),
-    /// The last attempt that the settings allow failed with this error.
+    /// The last attempt that the settings allow failed with this error, or an attempt succeeded but
+    /// its reply [cannot be stored](crate::activity#results-that-the-entity-cannot-handle).
     #[error("every attempt failed, the last one with: {0}")]
     Exhausted(String),
     /// The entity [cancelled](crate::Effect::cancel_calls) the call.
@@ -49,6 +52,15 @@ pub enum ActivityFailure {
     /// An operator ended the call, for this reason.
     #[error("an operator failed the call: {0}")]
     ByOperator(String),
+}
+
+impl ActivityFailure {
+    /// Returns the failure for a reply that cannot be stored. It is not a variant of its own,
+    /// because entities store failures in events that earlier releases must read.
+    pub(crate) fn reply_lost(cause: impl fmt::Display) -> Self {
+        let text = format!("the activity succeeded, but its reply cannot be stored: {cause}");
+        Self::Exhausted(text.chars().take(MAX_CAUSE_CHARS).collect())
+    }
 }
 
 /// An encoded reply, or the reason why there is none.

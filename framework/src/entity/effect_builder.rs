@@ -106,7 +106,8 @@ macro_rules! parts {
         ///
         /// They get no further attempt, and each finishes with
         /// [`Cancelled`](crate::activity::ActivityFailure::Cancelled). An attempt that is running
-        /// continues, and if it ends its call, the entity receives that result instead.
+        /// is [notified](crate::activity::Attempt::interrupted) but continues, and if it ends its
+        /// call, the entity receives that result instead.
         pub fn cancel_calls<A: Command>(
             mut self,
             matches: impl Fn(&A) -> bool + Send + Sync + 'static,

@@ -248,8 +248,9 @@ impl NodeBuilder {
         self.max_pending_commands(commands)
     }
 
-    /// Sets how long [`Node::shutdown`] waits: first for singletons, which get half of this time,
-    /// and then for accepted commands. Defaults to 30 seconds.
+    /// Sets how long [`Node::shutdown`] waits: first for running attempts of activities, then for
+    /// singletons, and then for accepted commands. Each of the first two steps gets at most half of
+    /// the time that remains. Defaults to 30 seconds.
     pub fn shutdown_timeout(self, shutdown_timeout: Duration) -> Self {
         Self { shutdown_timeout, ..self }
     }

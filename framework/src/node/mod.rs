@@ -327,15 +327,17 @@ impl Node {
     /// Shuts the node down gracefully. Returns once the shutdown is complete, even if another call
     /// performed it.
     ///
-    /// 1. [Singletons](NodeBuilder::singleton) and schedules get half of the builder's
-    ///    `shutdown_timeout` to finish, while everything else keeps running. In a cluster, each of
-    ///    this node's leaderships is transferred once its shard's singletons have finished, so that
-    ///    the shard stays available. All transfers must complete within a further
-    ///    `cluster.hand_over_ms`.
-    /// 2. The node's sessions end. Tasks that wait for a lock get an error. Holders are notified
+    /// 1. The node starts no further attempts of [activities](crate::activity). The running ones
+    ///    get their [grace period](crate::activity::ActivitySettings::shutdown_grace) to finish,
+    ///    but at most half of the builder's `shutdown_timeout`.
+    /// 2. [Singletons](NodeBuilder::singleton) and schedules get half of the remaining time to
+    ///    finish, while everything else keeps running. In a cluster, each of this node's
+    ///    leaderships is transferred once its shard's singletons have finished, so that the shard
+    ///    stays available. All transfers must complete within a further `cluster.hand_over_ms`.
+    /// 3. The node's sessions end. Tasks that wait for a lock get an error. Holders are notified
     ///    through [`Guard::lost`](crate::Guard::lost) and have one second to release; anything held
     ///    longer is freed when its lease expires.
-    /// 3. The node stops accepting commands, replies to all accepted ones, saves the snapshots that
+    /// 4. The node stops accepting commands, replies to all accepted ones, saves the snapshots that
     ///    are due, stops the entities, and closes the journal and the snapshot store. Commands that
     ///    do not finish within the rest of `shutdown_timeout` are rejected.
     ///
@@ -353,11 +355,18 @@ impl Node {
 
     async fn shutdown_inner(&self) {
         self.lifecycle.begin_stop();
+        let (began, half) = (Instant::now(), self.shutdown_timeout / 2);
+        if self.shared.check_open().is_ok() {
+            for service in &self.services.0 {
+                service.drain(half.saturating_sub(began.elapsed())).await;
+            }
+        }
+        let remaining = self.shutdown_timeout - began.elapsed().min(half);
         for service in &self.services.0 {
             service.begin_shutdown(&self.shared).await;
         }
         let started = Instant::now();
-        let finish = self.shutdown_timeout / 2;
+        let finish = remaining / 2;
         let endings = self.end_singletons(finish);
         let is_open = self.shared.check_open().is_ok();
         if let (Some(cluster), true) = (&self.cluster, is_open) {
@@ -369,7 +378,7 @@ impl Node {
                 tracing::warn!("singletons did not finish within the shutdown timeout");
             }
         }
-        let left = self.shutdown_timeout.saturating_sub(started.elapsed().min(finish));
+        let left = remaining.saturating_sub(started.elapsed().min(finish));
         if is_open {
             for service in &self.services.0 {
                 service.stop().await;

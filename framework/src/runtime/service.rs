@@ -4,7 +4,7 @@
 //! settings there. The node then calls each method of the trait on all services, in the order of
 //! their list, before it calls the next method.
 
-use std::{any::Any, path::PathBuf, sync::Arc};
+use std::{any::Any, path::PathBuf, sync::Arc, time::Duration};
 
 use duractor_journal::{EntityId, ShardId, Transport};
 use futures_util::{FutureExt, future::BoxFuture};
@@ -79,6 +79,12 @@ pub(crate) trait Service: Any + Send + Sync {
     /// Checks that the program has attached the components that the service's settings ask for.
     fn check_attached(&self, _: &NodeContext) -> Result<(), NotReady> {
         Ok(())
+    }
+
+    /// Stops starting work, and waits at most `limit` for the work that is running. This is the
+    /// first step of a working node's shutdown, so the node still owns its shards.
+    fn drain(&self, _limit: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
     }
 
     /// Runs when a shutdown begins, while everything else still runs.

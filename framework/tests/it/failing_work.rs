@@ -255,14 +255,14 @@ async fn own_failing_work_ends_while_other_work_continues() {
     }
 }
 
-/// A call is never abandoned, so each result that fails must delay the next attempt.
+/// The results are offered again and again, but their activities have run once.
 #[tokio::test(start_paused = true)]
 async fn failing_results_of_calls_back_off() {
     let node = start(World::new().builder(), defaults()).await;
     run(&node, "a", vec![Call(vec![PanicInApply]); 70]).await;
     serves(&node, 20).await;
     let calls = worker(&node, "a").pending_work().await.unwrap().calls;
-    assert!(calls.len() == 70 && calls.iter().all(|call| (3..8).contains(&call.failures)));
+    assert!(calls.len() == 70 && calls.iter().all(|call| call.failures == 1));
     finish(node).await;
 }
 

@@ -2,7 +2,7 @@
 
 use duractor::{
     EntityId,
-    activity::{ActivityError, ActivityFailure, ActivitySettings, Attempt, Finished},
+    activity::{ActivityError, ActivityFailure, ActivitySettings, Attempt, Finished, Interruption},
     cluster::event::{ClusterEvent, state_entity},
     inspect::{CallChange, CallInfo, Cursor},
 };
@@ -17,6 +17,10 @@ enum Plan {
     TakeMs(u64),
     Reject,
     Panic,
+    /// Sends a heartbeat in each of this many seconds, and then takes 3 s more.
+    Beat(u32),
+    /// Runs until it is interrupted.
+    Cooperate,
 }
 
 type Outcome = Result<u32, ActivityFailure>;
@@ -70,27 +74,39 @@ impl Handle<Finished<Charge>> for Order {
     }
 }
 
-/// The idempotency key of every attempt.
+/// Every attempt.
 #[derive(Clone, Default)]
-struct Attempts(Arc<Mutex<Vec<String>>>);
+struct Attempts(Arc<Mutex<Vec<Attempt>>>);
 
 impl Attempts {
     async fn charge(self, Charge(plan): Charge, attempt: Attempt) -> Result<u32, ActivityError> {
-        self.0.lock().unwrap().push(attempt.idempotency_key().to_owned());
+        self.0.lock().unwrap().push(attempt.clone());
         match plan {
             Plan::SucceedAt(number) if attempt.number() < number => Err("it is down")?,
             Plan::SucceedAt(_) => {}
             Plan::TakeMs(ms) => tokio::time::sleep(millis(ms)).await,
             Plan::Reject => return Err(ActivityError::reject("declined")),
             Plan::Panic => panic!("a bug"),
+            Plan::Beat(seconds) => {
+                for _ in 0..seconds {
+                    tokio::time::sleep(secs(1)).await;
+                    attempt.heartbeat();
+                }
+                tokio::time::sleep(secs(3)).await;
+            }
+            Plan::Cooperate => Err(attempt.interrupted().await)?,
         }
         Ok(attempt.number())
     }
 
     /// Returns the number of attempts and of distinct keys.
     fn counts(&self) -> (usize, usize) {
-        let keys = self.0.lock().unwrap();
-        (keys.len(), BTreeSet::from_iter(&*keys).len())
+        let all = self.0.lock().unwrap();
+        (all.len(), BTreeSet::from_iter(all.iter().map(Attempt::idempotency_key)).len())
+    }
+
+    fn interruptions(&self) -> Vec<Option<Interruption>> {
+        self.0.lock().unwrap().iter().map(Attempt::interruption).collect()
     }
 }
 
@@ -198,12 +214,124 @@ fn operator_retries_and_fails_a_call() {
 
 #[test]
 fn result_is_kept_until_its_handler_works() {
-    let (mut kit, attempts) = kit(Order(Arc::new(30.into())), ActivitySettings::default());
+    for settings in [ActivitySettings::default(), ActivitySettings::default().max_attempts(1)] {
+        let (mut kit, attempts) = kit(Order(Arc::new(30.into())), settings);
+        kit.run(Pay(Plan::TakeMs(10)));
+        kit.advance(secs(20));
+        assert_mentions(calls(&kit)[0].last_error.as_ref().unwrap(), &["result"]);
+        assert!(metric(&kit, "duractor_activity_oldest_failing_seconds") >= 19.0);
+        kit.advance(secs(10_000));
+        assert_eq!((kit.state(), attempts.counts()), (vec![Ok(1)], (1, 1)));
+    }
+}
+
+#[test]
+fn result_that_is_lost_in_restarts_is_not_fetched_beyond_the_limit() {
+    let panics = Arc::new(AtomicU64::new(u64::MAX));
+    let (mut kit, attempts) =
+        kit(Order(panics.clone()), ActivitySettings::default().max_attempts(3));
     kit.run(Pay(Plan::TakeMs(10)));
-    kit.advance(secs(20));
-    assert_mentions(calls(&kit)[0].last_error.as_ref().unwrap(), &["result"]);
-    kit.advance(secs(10_000));
-    assert_eq!((kit.state().len(), attempts.counts()), (1, (31, 1)));
+    for _ in 0..6 {
+        kit.advance(secs(60));
+        kit.crash();
+    }
+    panics.store(0, Ordering::SeqCst);
+    kit.advance(secs(600));
+    let [Err(ActivityFailure::Exhausted(error))] = &kit.state()[..] else { panic!("no failure") };
+    assert_mentions(error, &["cannot handle the result", "a bug in the handler"]);
+    assert_eq!(attempts.counts(), (3, 1));
+}
+
+fn change_call(kit: &mut EntityTestKit<Order>, change: CallChange) {
+    let CallInfo { from, number, .. } = calls(kit).remove(0);
+    assert!(kit.block_on(kit.node().inspect().change_call(&from, number, change)).unwrap());
+    kit.advance(secs(1));
+}
+
+#[test]
+fn operator_retries_or_ends_a_call_whose_handler_panics() {
+    let settings = ActivitySettings::default().backoff(secs(900), secs(900));
+    let panics = Arc::new(AtomicU64::new(1));
+    let (mut kit, attempts) = kit(Order(panics.clone()), settings);
+    kit.run(Pay(Plan::TakeMs(1)));
+    kit.advance(secs(5));
+    change_call(&mut kit, CallChange::Retry);
+    assert_eq!(kit.state(), [Ok(1)]);
+
+    panics.store(u64::MAX, Ordering::SeqCst);
+    kit.run(Pay(Plan::TakeMs(1)));
+    kit.advance(secs(5));
+    kit.run(Cancel(Plan::TakeMs(1)));
+    kit.advance(secs(5));
+    change_call(&mut kit, CallChange::Fail { reason: "stuck".into() });
+    assert_eq!((kit.state(), attempts.counts(), calls(&kit)), (vec![Ok(1)], (2, 2), vec![]));
+}
+
+#[test]
+fn attempt_fails_when_its_heartbeats_stop() {
+    for (limit, expected) in [
+        (4, Ok(1)),
+        (2, Err(ActivityFailure::Exhausted("the attempt sent no heartbeat for 2s".into()))),
+    ] {
+        let settings = ActivitySettings::default().timeout(Duration::MAX).max_attempts(1);
+        let (mut kit, attempts) = kit(Order::default(), settings.heartbeat_timeout(secs(limit)));
+        kit.run(Pay(Plan::Beat(100)));
+        kit.advance(secs(101));
+        assert_eq!((kit.state(), attempts.interruptions()), (vec![], vec![None]));
+        kit.advance(secs(3));
+        let ended = vec![Some(Interruption::Ended)];
+        assert_eq!((kit.state(), attempts.interruptions()), (vec![expected], ended));
+    }
+}
+
+#[test]
+fn attempt_sees_that_its_call_was_stopped() {
+    let (mut kit, attempts) = kit(Order::default(), ActivitySettings::default().max_attempts(1));
+    kit.run(Pay(Plan::Cooperate));
+    kit.run(Cancel(Plan::Cooperate));
+    kit.run(Pay(Plan::Cooperate));
+    change_call(&mut kit, CallChange::Retry);
+    assert_eq!(kit.state(), [Err(ActivityFailure::Cancelled)]);
+    change_call(&mut kit, CallChange::Fail { reason: "too old".into() });
+    assert_eq!(kit.state()[1..], [Err(ActivityFailure::ByOperator("too old".into()))]);
+    assert_eq!(attempts.interruptions(), [Some(Interruption::Cancelled); 2]);
+}
+
+/// Shuts the node down, and returns how many whole seconds that took.
+fn shut_down(kit: &EntityTestKit<Order>) -> u64 {
+    let began = kit.now();
+    kit.block_on(kit.node().shutdown());
+    kit.now().since(began).as_secs()
+}
+
+#[test]
+fn shutdown_records_running_attempts_and_starts_no_others() {
+    let (mut kit, attempts) = kit(Order::default(), ActivitySettings::default().concurrency(1));
+    kit.run(Pay(Plan::TakeMs(2_500)));
+    kit.run(Pay(Plan::TakeMs(1)));
+    assert_eq!((shut_down(&kit), attempts.counts()), (2, (1, 1)));
+    kit.restart();
+    kit.advance(secs(10));
+    assert_eq!((kit.state(), attempts.counts()), (vec![Ok(1), Ok(1)], (2, 2)));
+}
+
+#[test]
+fn shutdown_waits_a_bounded_time_and_uses_up_no_attempt() {
+    let once = ActivitySettings::default().max_attempts(1).timeout(secs(100));
+    for (settings, plan, seconds) in [
+        (once, Plan::Cooperate, 0),
+        (once, Plan::TakeMs(60_000), 5),
+        (once.shutdown_grace(Duration::ZERO), Plan::TakeMs(60_000), 0),
+        (once.shutdown_grace(Duration::MAX), Plan::TakeMs(60_000), 15),
+    ] {
+        let (mut kit, attempts) = kit(Order::default(), settings);
+        kit.run(Pay(plan));
+        assert_eq!(shut_down(&kit), seconds, "{plan:?}");
+        kit.restart();
+        kit.advance(secs(5));
+        assert_eq!(attempts.interruptions(), [Some(Interruption::ShuttingDown), None]);
+        assert_eq!((calls(&kit)[0].failures, attempts.counts()), (0, (2, 1)));
+    }
 }
 
 #[test]
@@ -270,6 +398,26 @@ fn cluster(attempts: &Attempts) -> Sim {
             .activity(ActivitySettings::default(), |_: Email, _| async { Ok(()) })
     };
     Sim::new(app).nodes(3).shards(3)
+}
+
+#[test]
+fn shutdown_of_a_member_repeats_no_attempt() {
+    let attempts = Attempts::default();
+    passes(cluster(&attempts), 1, async |world: World| {
+        for node in 1..=3 {
+            let keys = Vec::from_iter((0..6).map(|key| format!("{node}-{key}")));
+            for key in &keys {
+                world.ask::<Order, _>(key.clone(), Pay(Plan::TakeMs(3_000))).await.unwrap();
+            }
+            world.shut_down(node).await;
+            world.restart(node);
+            world.advance(secs(5)).await;
+            for key in keys {
+                assert_eq!(world.ask::<Order, _>(key, Outcomes).await.unwrap(), [Ok(1)]);
+            }
+        }
+    });
+    assert_eq!(attempts.counts(), (18, 18));
 }
 
 #[test]

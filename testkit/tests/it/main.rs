@@ -7,6 +7,7 @@
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 mod activities;
+mod activity_results;
 mod actors;
 mod common;
 mod consistency;

@@ -106,11 +106,15 @@ impl Activities {
         self.insert(number, call);
     }
 
-    /// Makes a call due at once, and stops it if `stop` is set. A stop is never undone.
+    /// Makes a call due at once, and stops it if `stop` is set. A stop is never undone, but an
+    /// operator's replaces a cancellation, which the entity may be unable to handle.
     pub(super) fn change(&mut self, number: u64, revision: u64, stop: Option<Stop>) {
         self.last = self.last.max(revision);
         let Some(call) = self.remove(number) else { return };
-        let stop = call.stop.or(stop);
+        let stop = match call.stop {
+            Some(Stop::Cancelled) => stop.or(Some(Stop::Cancelled)),
+            earlier => earlier.or(stop),
+        };
         self.insert(number, PendingCall { revision, due: Timestamp(0), stop, ..call });
     }
 

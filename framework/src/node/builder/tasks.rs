@@ -25,7 +25,8 @@ impl NodeBuilder {
     /// [call](crate::Effect::call) with the input `A`. Register it on every node.
     ///
     /// The function runs at least once per call, on the node that runs the entity. Its future is
-    /// dropped on a timeout, at shutdown and when the entity's shard moves.
+    /// dropped on a timeout, when the entity's shard moves, and if it outlasts the
+    /// [grace period](ActivitySettings::shutdown_grace) of a shutdown.
     ///
     /// [`start`](Self::start) fails if an activity is registered twice, or if an entity lists
     /// [`Finished<A>`](crate::activity::Finished) for one that is not registered.

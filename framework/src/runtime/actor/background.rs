@@ -10,10 +10,7 @@ use std::{
     ops::Bound,
     sync::{
         Arc,
-        atomic::{
-            AtomicBool,
-            Ordering::{Relaxed, SeqCst},
-        },
+        atomic::Ordering::{Relaxed, SeqCst},
     },
     time::Duration,
 };
@@ -24,7 +21,7 @@ use tokio::sync::oneshot;
 use super::{
     Halt, Incarnation,
     realign::realign,
-    work::{CallWork, DeliveryLimits, RunCall, deliver, remind},
+    work::{CallControl, CallWork, DeliveryLimits, RunCall, deliver, remind},
 };
 use crate::{
     entity::{
@@ -85,9 +82,8 @@ struct Inner {
     /// The work that only another release can handle, and the calls that wait for a wakeup.
     left: BTreeSet<WorkItem>,
     turns: Arc<DeliveryLimits>,
-    /// For each call that is running, its [`CallWork::has_begun`] and the value of `wakeups` at its
-    /// start.
-    begun: BTreeMap<u64, (Arc<AtomicBool>, u64)>,
+    /// For each call that is running, its control and the value of `wakeups` at its start.
+    begun: BTreeMap<u64, (Arc<CallControl>, u64)>,
     /// The number of wakeups. If a call that was running at one reports that it is parked, that
     /// wakeup may have been its last, so it is started again.
     wakeups: u64,
@@ -469,21 +465,24 @@ impl Incarnation {
                 continue;
             }
             let may_begin = match inner.begun.get(&number) {
-                // Replace a task that still waits for its turn.
-                Some((has_begun, _)) => is_stopped && !has_begun.swap(true, SeqCst),
+                Some((control, _)) => {
+                    control.update(call);
+                    // Replace a task that still waits for its turn.
+                    is_stopped && !control.has_begun.swap(true, SeqCst)
+                }
                 None => is_stopped || !inner.left.contains(&work_item),
             };
             if may_begin {
-                let (mailbox, has_begun) = (self.mailbox.clone(), Arc::new(is_stopped.into()));
+                let (mailbox, control) = (self.mailbox.clone(), Arc::new(CallControl::new(call)));
                 inner.left.remove(&work_item);
-                inner.begun.insert(number, (Arc::clone(&has_begun), inner.wakeups));
+                inner.begun.insert(number, (control.clone(), inner.wakeups));
                 inner.has_called = true;
                 let RunCall(run) = mailbox.kind.shared.state();
                 let work = (*run)(CallWork {
                     mailbox: mailbox.clone(),
                     number,
                     call: call.clone(),
-                    has_begun,
+                    control,
                 });
                 let task = begin(&mailbox, self.generation, work_item.clone(), work);
                 inner.running.insert(work_item, task);

@@ -6,7 +6,7 @@
 use std::{
     pin::pin,
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
@@ -16,7 +16,7 @@ use bytes::Bytes;
 use duractor_journal::{JournalError, Timestamp};
 use futures_util::future::BoxFuture;
 use tokio::{
-    sync::{Semaphore, oneshot},
+    sync::{Notify, Semaphore, oneshot},
     time::{sleep, timeout},
 };
 
@@ -30,7 +30,12 @@ use crate::{
         erased_effect::{BoxEnvelope, Options},
         error::{AskError, is_unreadable},
         metadata::Metadata,
-        system_state::{Call, Origin, activities::PendingCall, is_reserved, outbox::Pending},
+        system_state::{
+            Call, Origin,
+            activities::{PendingCall, Stop},
+            is_reserved,
+            outbox::Pending,
+        },
     },
     net::framing::short,
     runtime::{
@@ -38,7 +43,10 @@ use crate::{
         mailbox::{Mailbox, WorkOutcome},
         system_commands::note,
     },
-    support::task::deadline,
+    support::{
+        locks::lock,
+        task::{deadline, until},
+    },
 };
 
 /// The time limit for one delivery attempt, even if the ask timeout is longer.
@@ -52,8 +60,46 @@ pub(crate) struct CallWork {
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) number: u64,
     pub(crate) call: PendingCall,
+    pub(crate) control: Arc<CallControl>,
+}
+
+/// The state that an entity shares with the task of a call.
+pub(crate) struct CallControl {
     /// Set by the task before it begins an attempt, or by the entity to prevent that.
-    pub(crate) has_begun: Arc<AtomicBool>,
+    pub(crate) has_begun: AtomicBool,
+    /// The call's committed revision and stop.
+    latest: Mutex<(u64, Option<Stop>)>,
+    changed: Notify,
+}
+
+impl CallControl {
+    pub(super) fn new(call: &PendingCall) -> Self {
+        let latest = Mutex::new((call.revision, call.stop.clone()));
+        Self { has_begun: call.stop.is_some().into(), latest, changed: Notify::new() }
+    }
+
+    /// Notifies the task if the call has changed.
+    pub(super) fn update(&self, call: &PendingCall) {
+        let mut latest = lock(&self.latest);
+        if latest.0 != call.revision {
+            *latest = (call.revision, call.stop.clone());
+            self.changed.notify_one();
+        }
+    }
+
+    pub(crate) fn stop(&self) -> Option<Stop> {
+        lock(&self.latest).1.clone()
+    }
+
+    /// Waits until the call is stopped, or an operator asks for a retry.
+    pub(crate) async fn changed(&self) {
+        self.changed.notified().await;
+    }
+
+    /// Waits until the call is stopped.
+    pub(crate) async fn stopped(&self) {
+        until(&self.changed, || self.stop()).await;
+    }
 }
 
 /// An entity may be passivated while its work backs off for at least this long.

@@ -1,9 +1,10 @@
 //! The settings of an activity, and what its function receives and returns.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use duractor_journal::EntityId;
 
+use super::signals::{Interruption, Signals};
 use crate::{entity::erased_effect::BoxError, net::framing::short};
 
 /// How a node runs the calls to one activity.
@@ -11,8 +12,10 @@ use crate::{entity::erased_effect::BoxError, net::framing::short};
 #[must_use]
 pub struct ActivitySettings {
     pub(super) timeout: Duration,
+    pub(super) heartbeat_timeout: Option<Duration>,
+    pub(super) shutdown_grace: Duration,
     backoff: (Duration, Duration),
-    pub(super) max_attempts: Option<u32>,
+    max_attempts: Option<u32>,
     pub(super) concurrency: usize,
 }
 
@@ -20,6 +23,8 @@ impl Default for ActivitySettings {
     fn default() -> Self {
         Self {
             timeout: Duration::from_secs(30),
+            heartbeat_timeout: None,
+            shutdown_grace: Duration::from_secs(5),
             backoff: (Duration::from_secs(1), Duration::from_secs(300)),
             max_attempts: None,
             concurrency: 64,
@@ -33,6 +38,23 @@ impl ActivitySettings {
         Self { timeout, ..self }
     }
 
+    /// Sets the time without a [heartbeat](Attempt::heartbeat) after which an attempt is dropped
+    /// and counts as failed. By default, attempts need no heartbeats.
+    ///
+    /// [`timeout`](Self::timeout) still limits the whole attempt, so raise it too.
+    pub fn heartbeat_timeout(self, timeout: Duration) -> Self {
+        Self { heartbeat_timeout: Some(timeout), ..self }
+    }
+
+    /// Sets how long [`Node::shutdown`](crate::Node::shutdown) waits for running attempts to finish
+    /// and for their results to be committed. Defaults to 5 s, and is limited to half of the node's
+    /// [`shutdown_timeout`](crate::NodeBuilder::shutdown_timeout).
+    ///
+    /// An attempt that takes longer is dropped, and repeated by the shard's next owner.
+    pub fn shutdown_grace(self, shutdown_grace: Duration) -> Self {
+        Self { shutdown_grace, ..self }
+    }
+
     /// Sets the delay after the first failure, which doubles up to `max`. Each delay is shortened at
     /// random by up to half. Defaults to 1 s and 5 minutes; the minimum is 1 ms.
     pub fn backoff(self, first: Duration, max: Duration) -> Self {
@@ -40,8 +62,9 @@ impl ActivitySettings {
         Self { backoff: (first, max.max(first)), ..self }
     }
 
-    /// Ends a call once this many attempts have failed. An attempt that a crash or a shard's move
-    /// interrupts does not count. By default there is no limit.
+    /// Ends a call once this many attempts have failed. An attempt that a crash, a shutdown or a
+    /// shard's move interrupts does not count. One whose result the entity cannot handle counts
+    /// once. By default there is no limit.
     pub fn max_attempts(self, attempts: u32) -> Self {
         Self { max_attempts: Some(attempts), ..self }
     }
@@ -49,6 +72,11 @@ impl ActivitySettings {
     /// Sets how many attempts run at once on a node. Defaults to 64; the minimum is 1.
     pub fn concurrency(self, attempts: usize) -> Self {
         Self { concurrency: attempts.clamp(1, 1 << 20), ..self }
+    }
+
+    /// Returns whether this many failures leave no further attempt.
+    pub(super) fn is_exhausted(&self, failures: u32) -> bool {
+        self.max_attempts.is_some_and(|max| failures >= max)
     }
 
     /// Returns the delay after an attempt that followed this many failures.
@@ -65,6 +93,7 @@ pub struct Attempt {
     pub(super) entity: EntityId,
     pub(super) key: String,
     pub(super) number: u32,
+    pub(super) signals: Arc<Signals>,
 }
 
 impl Attempt {
@@ -86,6 +115,49 @@ impl Attempt {
     #[must_use]
     pub fn number(&self) -> u32 {
         self.number
+    }
+
+    /// Reports progress, which restarts the
+    /// [heartbeat timeout](ActivitySettings::heartbeat_timeout). This writes nothing, and works on
+    /// any thread.
+    pub fn heartbeat(&self) {
+        self.signals.heartbeat();
+    }
+
+    /// Returns the reason why the attempt should stop early, if there is one. See
+    /// [`interrupted`](Self::interrupted).
+    #[must_use]
+    pub fn interruption(&self) -> Option<Interruption> {
+        self.signals.interruption()
+    }
+
+    /// Waits until the attempt should stop early, and returns the first reason. Dropping the future
+    /// has no effect.
+    ///
+    /// The attempt may continue, and its reply or final error still reaches the entity. If it
+    /// returns another error after it has seen the interruption, that does not count as a failed
+    /// attempt: a cancelled call ends as cancelled, and after a shutdown the attempt is repeated.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use duractor::activity::{ActivityError, Attempt};
+    /// # async fn upload(part: u32) -> std::io::Result<()> { Ok(()) }
+    ///
+    /// async fn upload_all(parts: u32, attempt: Attempt) -> Result<(), ActivityError> {
+    ///     for part in 0..parts {
+    ///         tokio::select! {
+    ///             biased;
+    ///             reason = attempt.interrupted() => return Err(reason.into()),
+    ///             result = upload(part) => result?,
+    ///         }
+    ///         attempt.heartbeat();
+    ///     }
+    ///     Ok(())
+    /// }
+    /// ```
+    pub async fn interrupted(&self) -> Interruption {
+        self.signals.interrupted().await
     }
 }
 

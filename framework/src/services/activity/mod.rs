@@ -6,15 +6,37 @@
 //! returns to the entity as the command [`Finished`].
 //!
 //! The function runs at least once, so pass [`Attempt::idempotency_key`] to the outside system.
+//!
+//! # Results that the entity cannot handle
+//!
+//! The function does not run again merely because its result was not accepted.
+//!
+//! - If the reply cannot be encoded, or the handler's events are too large or cannot be encoded,
+//!   the entity receives [`ActivityFailure::Exhausted`] with the cause instead.
+//! - If the handler fails in another way, such as a panic, that counts as one failed attempt. The
+//!   entity stays in memory, and is offered the same result again after each backoff delay. If the
+//!   node stops or the shard moves, the result is lost: the function then runs again, unless it has
+//!   reached [`max_attempts`](ActivitySettings::max_attempts).
+//! - If an operator fails the call and the entity cannot handle that either, for example because
+//!   this release cannot decode the input, the call ends without a result and an error is logged.
 
 mod api;
+mod drain;
+mod report;
 mod runner;
+mod signals;
 mod work;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-pub use self::api::{ActivityError, ActivitySettings, Attempt};
+use futures_util::future::BoxFuture;
+use tokio::time::{Instant, timeout_at};
+
 use self::runner::Runner;
+pub use self::{
+    api::{ActivityError, ActivitySettings, Attempt},
+    signals::Interruption,
+};
 pub use crate::entity::activity_result::{ActivityFailure, Finished};
 use crate::{
     codec::{catalog::Subject, command::Command},
@@ -25,7 +47,7 @@ use crate::{
         service::{Declarations, Service, Starting, Startup},
         supervisor::{Root, keep},
     },
-    support::task::{AbortOnDrop, spawn},
+    support::task::{AbortOnDrop, deadline_from, spawn},
 };
 
 /// A node's activities, by name.
@@ -87,6 +109,23 @@ impl Service for ActivityService {
                 let task = Box::pin(runner.clone().wake_parked(node.shared.clone()));
                 keep(root, AbortOnDrop::new(&spawn(task)))
             })
+        })
+    }
+
+    fn drain(&self, limit: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let began = Instant::now();
+            self.runners.0.values().for_each(|runner| runner.drain.close());
+            for (&activity, runner) in &self.runners.0 {
+                let end = deadline_from(began, runner.settings.shutdown_grace.min(limit));
+                if timeout_at(end, runner.drain.emptied()).await.is_err() {
+                    tracing::warn!(
+                        activity,
+                        "attempts did not finish within the shutdown grace period and will be \
+                         repeated"
+                    );
+                }
+            }
         })
     }
 }

@@ -13,19 +13,27 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
 use duractor_journal::{EntityId, Timestamp};
 use futures_util::{FutureExt, future::BoxFuture};
 use tokio::{
     sync::{Notify, Semaphore, SemaphorePermit},
-    time::{sleep, timeout},
+    time::sleep,
 };
 
-use super::api::{ActivityError, ActivitySettings, Attempt};
+use super::{
+    api::{ActivityError, ActivitySettings, Attempt},
+    drain::Drain,
+    signals::{EndOnDrop, Interruption},
+};
 use crate::{
     codec::command::{Command, encode_reply},
-    entity::{erased_effect::panic_text, system_state::Call},
+    entity::{
+        activity_result::{ActivityFailure, RawResult},
+        erased_effect::panic_text,
+        system_state::Call,
+    },
     runtime::{
+        actor::work::CallControl,
         metrics::{collect::Collected, names, series::Value},
         node_context::NodeContext,
     },
@@ -37,11 +45,12 @@ const MAX_WAITING: usize = 1024;
 /// The interval at which parked entities are woken.
 const WAKE_INTERVAL: Duration = Duration::from_millis(50);
 
-type Attempted = Result<Bytes, ActivityError>;
+type Attempted = Result<RawResult, ActivityError>;
 type Function = dyn Fn(&Call, Attempt) -> BoxFuture<'static, Attempted> + Send + Sync;
 
 pub(super) struct Runner {
     pub(super) settings: ActivitySettings,
+    pub(super) drain: Drain,
     function: Box<Function>,
     permits: Semaphore,
     waiting: AtomicUsize,
@@ -73,10 +82,11 @@ impl Runner {
     {
         let function = move |input: &Call, attempt| {
             let running = A::decode(input.version, &input.payload).map(|it| run(it, attempt));
-            async move { Ok(encode_reply::<A>(&running?.await?)?) }.boxed()
+            async move { Ok(encode_reply::<A>(&running?.await?).map_err(ActivityFailure::reply_lost)) }.boxed()
         };
         Self {
             settings,
+            drain: Drain::default(),
             function: Box::new(function),
             permits: Semaphore::new(settings.concurrency),
             waiting: AtomicUsize::new(0),
@@ -125,18 +135,38 @@ impl Runner {
     }
 
     /// Runs the function once. A panic or a timeout is an error that can be retried.
-    pub(super) async fn attempt(&self, input: &Call, attempt: Attempt) -> Attempted {
+    pub(super) async fn attempt(
+        &self,
+        input: &Call,
+        attempt: Attempt,
+        control: &CallControl,
+    ) -> Attempted {
         self.attempts.fetch_add(1, Relaxed);
-        let limit = self.settings.timeout;
-        let run = AssertUnwindSafe(async { (self.function)(input, attempt).await }).catch_unwind();
-        let result = match timeout(limit, run).await {
-            Ok(Ok(result)) => result,
-            Ok(Err(panic)) => {
-                Err(ActivityError::retry(format!("the activity panicked: {}", panic_text(&*panic))))
-            }
-            Err(_) => Err(ActivityError::retry(format!("the attempt timed out after {limit:?}"))),
+        let ActivitySettings { timeout: limit, heartbeat_timeout, .. } = self.settings;
+        let signals = attempt.signals.clone();
+        let _ending = EndOnDrop(&signals);
+        let interrupt = async {
+            signals.interrupt(tokio::select! {
+                biased;
+                () = control.stopped() => Interruption::Cancelled,
+                () = self.drain.closed() => Interruption::ShuttingDown,
+            });
+            std::future::pending::<Attempted>().await
         };
-        self.failures.fetch_add(result.is_err().into(), Relaxed);
+        let run = AssertUnwindSafe(async { (self.function)(input, attempt).await }).catch_unwind();
+        let retry = |error: String| Err(ActivityError::retry(error));
+        let result = tokio::select! {
+            biased;
+            never = interrupt => never,
+            result = run => result.unwrap_or_else(|panic| {
+                retry(format!("the activity panicked: {}", panic_text(&*panic)))
+            }),
+            () = sleep(limit) => retry(format!("the attempt timed out after {limit:?}")),
+            silence = signals.silence(heartbeat_timeout) => {
+                retry(format!("the attempt sent no heartbeat for {silence:?}"))
+            }
+        };
+        self.failures.fetch_add((!matches!(result, Ok(Ok(_)))).into(), Relaxed);
         result
     }
 

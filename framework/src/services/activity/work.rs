@@ -1,113 +1,154 @@
 //! The task for a call that is due: one attempt, and the record of its result.
 
-use std::sync::atomic::Ordering::SeqCst;
+use std::{
+    future::pending,
+    sync::{Arc, atomic::Ordering::SeqCst},
+    time::Duration,
+};
+
+use tokio::time::timeout;
 
 use super::{
     Runners,
     api::{ActivityError, ActivitySettings, Attempt},
+    report::{last_rejection, report, stopped},
     runner::Runner,
+    signals::{Interruption, Signals},
 };
 use crate::{
     entity::{
-        activity_result::{ActivityFailure, RawResult, finished},
-        metadata::Metadata,
+        activity_result::{ActivityFailure, RawResult},
         system_state::{
             Origin,
-            activities::{CallKey, FailedAttempt, Stop},
+            activities::{CallKey, FailedAttempt},
         },
     },
-    net::framing::short,
     runtime::{
-        actor::work::{BACKOFF, CallWork, is_rejection, may_begin, offer, record_completion},
+        actor::work::{CallWork, may_begin, record_completion},
         mailbox::WorkOutcome,
     },
 };
 
 pub(super) async fn run(work: CallWork) -> WorkOutcome {
-    let CallWork { mailbox, number, call, has_begun } = &work;
-    let shared = &*mailbox.kind.shared;
+    let CallWork { mailbox, call, .. } = &work;
     if !may_begin(mailbox).await {
         return WorkOutcome::Ended;
     }
-    let activity = call.input.command.as_str();
-    let runner = shared.state::<Runners>().0.get(activity);
-    let result = match (&call.stop, runner) {
-        (Some(Stop::Cancelled), _) => Ok(Err(ActivityFailure::Cancelled)),
-        (Some(Stop::ByOperator(reason)), _) => Ok(Err(ActivityFailure::ByOperator(reason.clone()))),
-        (None, None) => Err("the node has not registered the activity".to_owned()),
-        (None, Some(runner)) => {
-            let Some(_permit) = runner.admit(&mailbox.id).await else { return WorkOutcome::Left };
-            if has_begun.swap(true, SeqCst) {
-                // The call was stopped, and this task is being replaced.
-                return std::future::pending().await;
-            }
-            attempt(runner, &work).await
+    let runners = mailbox.kind.shared.state::<Runners>();
+    let runner = runners.0.get(call.input.command.as_str()).map(Arc::as_ref);
+    let reported = match (&call.stop, runner, last_rejection(call)) {
+        (Some(stop), ..) => report(&work, &stopped(stop)).await,
+        // A node that has the activity must still learn of the rejection.
+        (None, None, rejection) => {
+            Err(rejection.unwrap_or_else(|| "the node has not registered the activity".to_owned()))
+        }
+        // The result of the last attempt was lost with an earlier incarnation.
+        (None, Some(runner), Some(error)) if runner.settings.is_exhausted(call.failures) => {
+            report(&work, &Err(ActivityFailure::Exhausted(error))).await
+        }
+        (None, Some(runner), _) => return execute(runner, &work).await,
+    };
+    record(runner, &work, reported).await;
+    WorkOutcome::Ended
+}
+
+/// Makes one attempt, and keeps its result until the entity has handled it.
+async fn execute(runner: &Runner, work: &CallWork) -> WorkOutcome {
+    let Some(permit) = runner.admit(&work.mailbox.id).await else { return WorkOutcome::Left };
+    let may_run = runner.drain.enter().filter(|_| !work.control.has_begun.swap(true, SeqCst));
+    let Some(unrecorded) = may_run else {
+        // The node is shutting down, or the call was stopped and this task is being replaced.
+        drop(permit);
+        return pending().await;
+    };
+    let attempted = attempt(runner, work).await;
+    drop(permit);
+    let result = match attempted {
+        Some(Ok(result)) => result,
+        Some(Err(error)) => {
+            record(Some(runner), work, Err(error)).await;
+            return WorkOutcome::Ended;
+        }
+        None => {
+            drop(unrecorded);
+            return pending().await;
         }
     };
-    let error = match result {
-        Ok(result) => report(&work, result).await.err(),
-        Err(error) => Some(error),
-    };
-    let now = shared.env.clock.now();
-    let failed = error.map(|error| {
-        let settings = runner.map_or_else(ActivitySettings::default, |runner| runner.settings);
-        let retry_at = now.plus(settings.delay(call.failures, shared.env.entropy.next_u64()));
-        Box::new(FailedAttempt { revision: call.revision, error, retry_at })
-    });
-    if let Some(runner) = runner {
-        runner.note(call.since, failed.as_ref().map(|it| it.retry_at), now);
+    let mut next = record(Some(runner), work, report(work, &result).await).await;
+    drop(unrecorded);
+    // Only the first rejection is stored, so that the call's failures count its attempts.
+    let mut failures = work.call.failures;
+    while let Some(delay) = next {
+        let _ = timeout(delay, work.control.changed()).await;
+        failures = failures.saturating_add(1);
+        let reported = report(work, &result).await;
+        next = plan_retry(Some(runner), work, &reported, failures);
     }
-    let Some(FailedAttempt { error, .. }) = failed.as_deref() else { return WorkOutcome::Ended };
-    let attempt = call.failures.saturating_add(1);
-    tracing::warn!(entity = %mailbox.id, activity, attempt, error, "a call failed; will retry");
-    record_completion(
-        mailbox,
-        Origin::Activity { number: *number, failures: call.failures, failed },
-    )
-    .await
+    WorkOutcome::Ended
 }
 
-/// Returns the origin of the command that ends the call.
-fn ending(work: &CallWork) -> Origin {
-    Origin::Activity { number: work.number, failures: work.call.failures, failed: None }
-}
-
-/// Makes one attempt. Returns the call's result, or the error after which it must be retried.
-async fn attempt(runner: &Runner, work: &CallWork) -> Result<RawResult, String> {
-    let CallWork { mailbox, call, .. } = work;
+/// Runs the function. Returns the call's result or the error after which it must be retried, or
+/// `None` if the attempt has stopped for a shutdown.
+async fn attempt(runner: &Runner, work: &CallWork) -> Option<Result<RawResult, String>> {
+    let CallWork { mailbox, call, control, .. } = work;
     let number = call.failures.saturating_add(1);
     let mut key = call.key;
     key[0] ^= if planted!(KeyPerAttempt) { number as u8 } else { 0 };
-    let attempt = Attempt { entity: mailbox.id.clone(), key: uuid(key), number };
-    match runner.attempt(&call.input, attempt).await {
-        Ok(reply) => Ok(Ok(reply)),
-        Err(ActivityError { text, is_final: true }) => Ok(Err(ActivityFailure::Rejected(text))),
-        Err(error) if runner.settings.max_attempts.is_some_and(|max| number >= max) => {
-            Ok(Err(ActivityFailure::Exhausted(error.text)))
+    let (entity, signals) = (mailbox.id.clone(), Arc::new(Signals::default()));
+    let attempt = Attempt { entity, key: uuid(key), number, signals: signals.clone() };
+    let error = match runner.attempt(&call.input, attempt, control).await {
+        Ok(result) => return Some(Ok(result)),
+        Err(ActivityError { text, is_final: true }) => {
+            return Some(Ok(Err(ActivityFailure::Rejected(text))));
         }
-        Err(error) => Err(error.text),
+        Err(error) => error.text,
+    };
+    match (signals.seen(), control.stop()) {
+        (Some(_), Some(stop)) => Some(Ok(stopped(&stop))),
+        (Some(Interruption::ShuttingDown), None) => None,
+        _ if runner.settings.is_exhausted(number) => {
+            Some(Ok(Err(ActivityFailure::Exhausted(error))))
+        }
+        _ => Some(Err(error)),
     }
 }
 
-/// Has the entity handle the result. Returns the reason if it cannot.
-async fn report(work: &CallWork, result: RawResult) -> Result<(), String> {
+/// Stores a failed attempt unless the call has ended. Returns the delay before the retry.
+async fn record(
+    runner: Option<&Runner>,
+    work: &CallWork,
+    ended: Result<(), String>,
+) -> Option<Duration> {
+    let CallWork { mailbox, number, call, .. } = work;
+    let delay = plan_retry(runner, work, &ended, call.failures)?;
+    let retry_at = mailbox.kind.shared.env.clock.now().plus(delay);
+    let attempt = FailedAttempt { revision: call.revision, error: ended.err()?, retry_at };
+    let failed = Some(Box::new(attempt));
+    let origin = Origin::Activity { number: *number, failures: call.failures, failed };
+    record_completion(mailbox, origin).await;
+    Some(delay)
+}
+
+/// Updates the metrics and the log. Returns the delay before the retry, unless the call has ended.
+fn plan_retry(
+    runner: Option<&Runner>,
+    work: &CallWork,
+    ended: &Result<(), String>,
+    failures: u32,
+) -> Option<Duration> {
     let CallWork { mailbox, call, .. } = work;
-    if !call.wants_result {
-        record_completion(mailbox, ending(work)).await;
-        return Ok(());
+    let env = &mailbox.kind.shared.env;
+    let settings = runner.map_or_else(ActivitySettings::default, |runner| runner.settings);
+    let delay = ended.as_ref().err().map(|error| {
+        let (activity, attempt) = (&call.input.command, call.failures.saturating_add(1));
+        tracing::warn!(entity = %mailbox.id, activity, attempt, error, "a call failed; will retry");
+        settings.delay(failures, env.entropy.next_u64())
+    });
+    if let Some(runner) = runner {
+        let now = env.clock.now();
+        runner.note(call.since, delay.map(|delay| now.plus(delay)), now);
     }
-    let command = finished(&call.input, &result).map_err(short)?;
-    let mut backoff = BACKOFF;
-    while let Err(error) = offer(mailbox, &ending(work), &command, &Metadata::new()).await {
-        if mailbox.kind.shared.closed_error().is_some() {
-            break;
-        }
-        if is_rejection(&error) {
-            return Err(short(format!("the entity cannot handle the result: {error}")));
-        }
-        tokio::time::sleep(backoff.advance()).await;
-    }
-    Ok(())
+    delay
 }
 
 /// Formats a key as a UUID of version 4.

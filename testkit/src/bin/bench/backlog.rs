@@ -15,9 +15,10 @@ const CALLERS: usize = 256;
 
 pub(crate) async fn run(run: &Run, args: &Backlog) -> Result {
     let dir = run.new_dir()?;
+    let settings = ActivitySettings::default().shutdown_grace(Duration::ZERO);
     let node = Node::builder(&dir)
         .register(Caller(EntitySettings::default().active_limit(ACTIVE)))
-        .activity(ActivitySettings::default(), |_: Count, _| std::future::pending())
+        .activity(settings, |_: Count, _| std::future::pending())
         .start()
         .await?;
     let call = async |key: usize| {

@@ -1,0 +1,85 @@
+//! The return of a call's result to its entity, and what replaces a result that it rejects.
+
+use duractor_journal::JournalError;
+
+use crate::{
+    entity::{
+        activity_result::{ActivityFailure, RawResult, finished},
+        error::AskError,
+        metadata::Metadata,
+        system_state::{
+            Origin,
+            activities::{PendingCall, Stop},
+        },
+    },
+    net::framing::short,
+    runtime::actor::work::{BACKOFF, CallWork, is_rejection, offer, record_completion},
+};
+
+/// The start of a call's last error if its entity has rejected the result. This text is stored.
+const REJECTED: &str = "the entity cannot handle the result";
+
+/// Returns the call's last error if it says that the entity has rejected a result.
+pub(super) fn last_rejection(call: &PendingCall) -> Option<String> {
+    call.last_error.clone().filter(|error| error.starts_with(REJECTED))
+}
+
+/// Returns the result of a call that was stopped.
+pub(super) fn stopped(stop: &Stop) -> RawResult {
+    Err(match stop {
+        Stop::Cancelled => ActivityFailure::Cancelled,
+        Stop::ByOperator(reason) => ActivityFailure::ByOperator(reason.clone()),
+    })
+}
+
+/// Ends the call with this result, or with a failure if the entity rejects it and waiting is of no
+/// use. Returns the reason if the call has not ended.
+pub(super) async fn report(work: &CallWork, result: &RawResult) -> Result<(), String> {
+    let Err(error) = offer_result(work, result).await else { return Ok(()) };
+    let cannot_store =
+        matches!(error, AskError::Journal(JournalError::TooLarge { .. }) | AskError::Codec(_));
+    let stop = work.control.stop();
+    let substitute = match &stop {
+        Some(stop) => Some(stopped(stop)).filter(|it| it != result),
+        None => (result.is_ok() && cannot_store).then(|| Err(ActivityFailure::reply_lost(&error))),
+    };
+    if let Some(substitute) = substitute
+        && offer_result(work, &substitute).await.is_ok()
+    {
+        return Ok(());
+    }
+    if !matches!(stop, Some(Stop::ByOperator(_))) {
+        return Err(short(format!("{REJECTED}: {error}")));
+    }
+    let (entity, activity) = (&work.mailbox.id, &work.call.input.command);
+    tracing::error!(%entity, activity, %error, "the entity cannot handle a call that an operator \
+                                                has failed; ending the call without a result");
+    record_completion(&work.mailbox, ending(work)).await;
+    Ok(())
+}
+
+/// Returns the origin of the command that ends the call.
+fn ending(work: &CallWork) -> Origin {
+    Origin::Activity { number: work.number, failures: work.call.failures, failed: None }
+}
+
+/// Offers a result until the entity handles or rejects it, or the node stops.
+async fn offer_result(work: &CallWork, result: &RawResult) -> Result<(), AskError> {
+    let CallWork { mailbox, call, .. } = work;
+    if !call.wants_result {
+        record_completion(mailbox, ending(work)).await;
+        return Ok(());
+    }
+    let command = finished(&call.input, result).map_err(AskError::Codec)?;
+    let mut backoff = BACKOFF;
+    while let Err(error) = offer(mailbox, &ending(work), &command, &Metadata::new()).await {
+        if mailbox.kind.shared.closed_error().is_some() {
+            break;
+        }
+        if is_rejection(&error) {
+            return Err(error);
+        }
+        tokio::time::sleep(backoff.advance()).await;
+    }
+    Ok(())
+}

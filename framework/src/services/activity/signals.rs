@@ -1,0 +1,83 @@
+//! The signals between a running attempt and its node: heartbeats and interruptions.
+
+use std::{
+    sync::{
+        OnceLock,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+    time::Duration,
+};
+
+use tokio::{sync::Notify, time::timeout};
+
+use crate::support::task::until;
+
+/// The reason why an attempt should stop early. See
+/// [`Attempt::interrupted`](super::Attempt::interrupted).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Interruption {
+    /// The entity or workflow cancelled the call, or an operator failed it or terminated the run.
+    #[error("the call was cancelled")]
+    Cancelled,
+    /// The node is shutting down, and waits for the attempt only during the
+    /// [grace period](super::ActivitySettings::shutdown_grace).
+    #[error("the node is shutting down")]
+    ShuttingDown,
+    /// The attempt's future has returned or was dropped, for example after a timeout or a move of
+    /// the shard. Only a task or thread that the attempt has spawned can see this.
+    #[error("the attempt has ended")]
+    Ended,
+}
+
+/// The signals of one attempt.
+#[derive(Debug, Default)]
+pub(super) struct Signals {
+    heartbeat: Notify,
+    interruption: OnceLock<Interruption>,
+    interrupted: Notify,
+    /// Whether the attempt has learned of its interruption.
+    is_seen: AtomicBool,
+}
+
+impl Signals {
+    pub(super) fn heartbeat(&self) {
+        self.heartbeat.notify_one();
+    }
+
+    /// Waits until there has been no heartbeat for `limit`, and returns it.
+    pub(super) async fn silence(&self, limit: Option<Duration>) -> Duration {
+        let Some(limit) = limit else { return std::future::pending().await };
+        while timeout(limit, self.heartbeat.notified()).await.is_ok() {}
+        limit
+    }
+
+    /// Interrupts the attempt. The first reason stays.
+    pub(super) fn interrupt(&self, reason: Interruption) {
+        if self.interruption.set(reason).is_ok() {
+            self.interrupted.notify_waiters();
+        }
+    }
+
+    pub(super) fn interruption(&self) -> Option<Interruption> {
+        self.interruption.get().copied().inspect(|_| self.is_seen.store(true, SeqCst))
+    }
+
+    pub(super) async fn interrupted(&self) -> Interruption {
+        until(&self.interrupted, || self.interruption()).await
+    }
+
+    /// Returns the interruption if the attempt has learned of it.
+    pub(super) fn seen(&self) -> Option<Interruption> {
+        self.interruption.get().copied().filter(|_| self.is_seen.load(SeqCst))
+    }
+}
+
+/// A guard that signals [`Interruption::Ended`] when it is dropped.
+pub(super) struct EndOnDrop<'a>(pub(super) &'a Signals);
+
+impl Drop for EndOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.interrupt(Interruption::Ended);
+    }
+}
