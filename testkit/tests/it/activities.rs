@@ -401,26 +401,6 @@ fn cluster(attempts: &Attempts) -> Sim {
 }
 
 #[test]
-fn shutdown_of_a_member_repeats_no_attempt() {
-    let attempts = Attempts::default();
-    passes(cluster(&attempts), 1, async |world: World| {
-        for node in 1..=3 {
-            let keys = Vec::from_iter((0..6).map(|key| format!("{node}-{key}")));
-            for key in &keys {
-                world.ask::<Order, _>(key.clone(), Pay(Plan::TakeMs(3_000))).await.unwrap();
-            }
-            world.shut_down(node).await;
-            world.restart(node);
-            world.advance(secs(5)).await;
-            for key in keys {
-                assert_eq!(world.ask::<Order, _>(key, Outcomes).await.unwrap(), [Ok(1)]);
-            }
-        }
-    });
-    assert_eq!(attempts.counts(), (18, 18));
-}
-
-#[test]
 fn call_is_rejected_while_a_member_has_a_release_without_activities() {
     let attempts = Attempts::default();
     passes(cluster(&attempts), 1, async |world: World| {
@@ -461,6 +441,27 @@ fn call_is_rejected_while_a_member_has_a_release_without_activities() {
 
 mod slow {
     use super::*;
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn shutdown_of_a_member_repeats_no_attempt() {
+        let attempts = Attempts::default();
+        passes(cluster(&attempts), 1, async |world: World| {
+            for node in 1..=3 {
+                let keys = Vec::from_iter((0..6).map(|key| format!("{node}-{key}")));
+                for key in &keys {
+                    world.ask::<Order, _>(key.clone(), Pay(Plan::TakeMs(3_000))).await.unwrap();
+                }
+                world.shut_down(node).await;
+                world.restart(node);
+                world.advance(secs(5)).await;
+                for key in keys {
+                    assert_eq!(world.ask::<Order, _>(key, Outcomes).await.unwrap(), [Ok(1)]);
+                }
+            }
+        });
+        assert_eq!(attempts.counts(), (18, 18));
+    }
 
     #[test]
     #[ignore = "slow; .ci/full runs it"]
