@@ -5,6 +5,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use aws_lc_rs::digest::{SHA256, digest};
 use duractor_journal::record::MAX_NAME_BYTES;
 use tracing::Span;
 
@@ -13,6 +14,11 @@ use crate::entity::trace::{TraceContext, Tracer};
 const TRACEPARENT: &str = "traceparent";
 const TRACESTATE: &str = "tracestate";
 const RESERVED_PREFIX: &str = "duractor.";
+/// The key under which a request's digest reaches the entity's owner. No event is stored with it,
+/// and an earlier release drops it.
+const REQUEST_DIGEST: &str = "duractor.request";
+/// The length of a request's digest, which is hexadecimal.
+pub(crate) const DIGEST_BYTES: usize = 32;
 
 type Entries = BTreeMap<String, String>;
 
@@ -113,6 +119,33 @@ impl Metadata {
         self.replace_trace(trace.into())
     }
 
+    /// Binds the command's request id to `request`. A later command with that id and another
+    /// `request` fails with `RequestIdReused`. For `duractor-gateway`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_request_digest(self, request: &[u8]) -> Self {
+        let hash = digest(&SHA256, request);
+        let half = hash.as_ref().first_chunk().map_or(0, |half| u128::from_be_bytes(*half));
+        self.replace_request_digest(&format!("{half:032x}"))
+    }
+
+    fn replace_request_digest(mut self, digest: &str) -> Self {
+        Arc::make_mut(self.0.get_or_insert_default()).insert(REQUEST_DIGEST.into(), digest.into());
+        self
+    }
+
+    pub(crate) fn request_digest(&self) -> Option<&str> {
+        self.get(REQUEST_DIGEST).filter(|digest| digest.len() == DIGEST_BYTES)
+    }
+
+    pub(crate) fn without_request_digest(self) -> Self {
+        if self.request_digest().is_none() {
+            return self;
+        }
+        let others = self.iter().filter(|(key, _)| *key != REQUEST_DIGEST);
+        Self::stored(others.map(|(key, value)| (key.to_owned(), value.to_owned())).collect())
+    }
+
     /// Returns the value of a key.
     #[must_use]
     pub fn get(&self, key: &str) -> Option<&str> {
@@ -195,6 +228,9 @@ impl Metadata {
         let mut valid = Self::new();
         for (key, value) in sent.iter() {
             let _ = valid.insert(key.to_owned(), value.to_owned());
+        }
+        if let Some(digest) = sent.request_digest() {
+            valid = valid.replace_request_digest(digest);
         }
         valid.replace_trace(sent.trace())
     }

@@ -29,8 +29,8 @@ use std::{
 
 use bytes::Bytes;
 use duractor_journal::{
-    Ack, Backpressure, EntityId, JournalError, Limits, NewEvent, Request, Seq, Timestamp,
-    record::MAX_NAME_BYTES,
+    Ack, Backpressure, EntityId, JournalError, Limits, NewEvent, Request, RequestId, Seq,
+    Timestamp, record::MAX_NAME_BYTES,
 };
 use tokio::time::Instant;
 
@@ -41,7 +41,7 @@ use self::{
     stash::Stash,
     timers::Timers,
     transact::TentativeCommand,
-    window::{CompletedRequest, DedupWindow, Remembered},
+    window::{CompletedRequest, DedupWindow, Remembered, binding},
 };
 use crate::{
     codec::{CodecError, command::is_unpreserved_reply},
@@ -375,7 +375,7 @@ impl StateMachine {
 
     /// Sets the metadata that handlers see and that events are written with, until the next call.
     pub(crate) fn set_metadata(&mut self, metadata: Metadata) {
-        self.context.metadata = metadata;
+        self.context.metadata = metadata.without_request_digest();
     }
 
     /// Runs a read-only command against the state, and rejects it if it would change anything.
@@ -464,11 +464,21 @@ impl StateMachine {
         }
         let options = envelope.options();
         if let Some(id) = &options.request_id {
-            let find = |window: &DedupWindow| window.find(id, now, &rules.settings);
+            let digest = options.metadata.request_digest();
+            let find = |window: &DedupWindow| {
+                let reply = window.find(id, now, &rules.settings)?;
+                Some((reply, digest.is_some_and(|digest| window.has_other_digest(id, digest))))
+            };
             let written = find(&self.window).map(|reply| (reply, ReplyKind::Repeat));
             let replied = written.or_else(|| Some((find(&self.unwritten)?, ReplyKind::Read)));
-            if let Some((reply, what)) = replied {
+            if let Some(((reply, is_reused), what)) = replied {
                 match reply {
+                    _ if is_reused => {
+                        let expected = format!("{:?}", envelope.name());
+                        let found = "a request with other contents".to_owned();
+                        let cause = CodecError::OtherReply { expected, found };
+                        envelope.reject(AskError::RequestIdReused(cause));
+                    }
                     Remembered::Reply(reply) if !is_unpreserved_reply(envelope.name(), &reply) => {
                         envelope.recall(&reply);
                     }
@@ -676,6 +686,16 @@ impl StateMachine {
             && since >= self.window.snapshot_interval(settings)
     }
 
+    /// Returns the id under which the command that is being decided is remembered.
+    fn stored_request_id(&self, envelope: &dyn Envelope) -> Option<RequestId> {
+        let options = envelope.options();
+        let id = options.request_id.as_ref()?;
+        // An earlier release would not find a bound id, and would execute a retry again.
+        let digest = options.metadata.request_digest();
+        let digest = digest.filter(|_| self.context.level >= binding::LEVEL);
+        Some(digest.map_or_else(|| id.clone(), |digest| binding::bind(id, digest)))
+    }
+
     /// Records the reply to a command with a request id, to be written with these events.
     fn remember(
         &mut self,
@@ -684,7 +704,7 @@ impl StateMachine {
         envelope: &dyn Envelope,
         events: &[NewEvent],
     ) -> Result<Option<Request>, Halt> {
-        let Some(id) = envelope.options().request_id.clone() else { return Ok(None) };
+        let Some(id) = self.stored_request_id(envelope) else { return Ok(None) };
         let reply = envelope.encode_reply().map_err(crash)?;
         let request = Request { id, reply };
         self.check_size(rules, Some(&request), events).map_err(into_crash)?;
@@ -702,7 +722,7 @@ impl StateMachine {
         now: Timestamp,
         envelope: &dyn Envelope,
     ) -> Result<(), Halt> {
-        let Some(id) = envelope.options().request_id.clone() else { return Ok(()) };
+        let Some(id) = self.stored_request_id(envelope) else { return Ok(()) };
         self.check_window(rules, now, &self.unwritten)?;
         let reply = envelope.encode_reply().map_err(codec)?;
         let replied = CompletedRequest { id, seq: self.seq(), at: now, reply };

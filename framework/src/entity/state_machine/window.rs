@@ -9,6 +9,7 @@
 //! replaced with empty ones, also in snapshots. A release that does not know this cannot decode
 //! such a reply, so it too reports that the request was executed.
 
+pub(crate) mod binding;
 mod fingerprints;
 
 use std::{
@@ -73,7 +74,8 @@ pub(crate) struct DedupWindow {
 }
 
 /// `queue` holds the requests from oldest to newest, and the map holds their positions. Positions
-/// count from the first request ever inserted; `dropped` requests have since left the queue.
+/// count from the first request ever inserted; `dropped` requests have since left the queue. The
+/// map has a [bound](binding) id without its digest.
 #[derive(Debug, Default)]
 struct Inner {
     queue: VecDeque<CompletedRequest>,
@@ -87,6 +89,8 @@ struct Inner {
     first_large: u64,
     /// Requests that are older than those in the queue.
     fingerprints: Fingerprints,
+    /// False if no id is bound, which saves a lookup.
+    may_have_bound_ids: bool,
 }
 
 impl DedupWindow {
@@ -98,15 +102,20 @@ impl DedupWindow {
         settings: &EntitySettings,
     ) -> Option<Remembered> {
         let inner = self.inner.as_ref()?;
-        let Some(position) = inner.positions.get(id) else {
-            return inner.fingerprints.contains(id).then_some(Remembered::Executed);
-        };
-        let position = usize::try_from(position.checked_sub(inner.dropped)?).ok()?;
-        let replied = inner.queue.get(position)?;
-        (replied.at >= oldest(now, settings.dedup_age)).then(|| match replied.reply.is_empty() {
-            true => Remembered::Executed,
-            false => Remembered::Reply(replied.reply.clone()),
-        })
+        let find = |id: &RequestId| inner.find(id, oldest(now, settings.dedup_age));
+        find(id).or_else(|| find(&inner.may_have_bound_ids.then(|| binding::prefix(id))?))
+    }
+
+    /// Returns whether a request that [`find`](Self::find) has found is bound to another digest.
+    pub(crate) fn has_other_digest(&self, id: &RequestId, digest: &str) -> bool {
+        let Some(inner) = &self.inner else { return false };
+        let (prefix, bound) = (binding::prefix(id), binding::bind(id, digest));
+        match inner.get(&prefix) {
+            // A newer request without a digest has replaced an expired one.
+            Some(_) if inner.positions.get(id) > inner.positions.get(&prefix) => false,
+            Some(replied) => replied.id != bound,
+            None => inner.fingerprints.contains(&prefix) && !inner.fingerprints.contains(&bound),
+        }
     }
 
     /// Adds a request, and evicts those that have expired as of its time.
@@ -133,6 +142,7 @@ impl DedupWindow {
         }
         let inner = self.inner.get_or_insert_default();
         if is_chunk(&stored) {
+            inner.may_have_bound_ids = true;
             inner.fingerprints.restore(stored)
         } else {
             inner.push(stored)
@@ -165,8 +175,10 @@ impl DedupWindow {
     /// queue entry remains until it is evicted.
     pub(crate) fn forget(&mut self, id: &RequestId) {
         if let Some(inner) = &mut self.inner {
-            inner.positions.remove(id);
-            inner.fingerprints.forget(id);
+            for id in [id, &binding::prefix(id)] {
+                inner.positions.remove(id);
+                inner.fingerprints.forget(id);
+            }
         }
     }
 
@@ -182,9 +194,26 @@ impl DedupWindow {
 }
 
 impl Inner {
+    fn get(&self, id: &RequestId) -> Option<&CompletedRequest> {
+        let position = self.positions.get(id)?.checked_sub(self.dropped)?;
+        self.queue.get(usize::try_from(position).ok()?)
+    }
+
+    fn find(&self, id: &RequestId, oldest: Timestamp) -> Option<Remembered> {
+        let Some(replied) = self.get(id) else {
+            return self.fingerprints.contains(id).then_some(Remembered::Executed);
+        };
+        (replied.at >= oldest).then(|| match replied.reply.is_empty() {
+            true => Remembered::Executed,
+            false => Remembered::Reply(replied.reply.clone()),
+        })
+    }
+
     fn push(&mut self, replied: CompletedRequest) {
         let position = self.dropped + self.queue.len() as u64;
-        self.positions.insert(replied.id.clone(), position);
+        let prefix = binding::stored_prefix(&replied.id);
+        self.may_have_bound_ids |= prefix.is_some();
+        self.positions.insert(prefix.unwrap_or_else(|| replied.id.clone()), position);
         self.bytes += replied.bytes();
         self.large_bytes += replied.large_bytes();
         self.queue.push_back(replied);
@@ -193,10 +222,12 @@ impl Inner {
     /// Removes the oldest request. Returns it unless it was forgotten or superseded.
     fn pop(&mut self) -> Option<CompletedRequest> {
         let first = self.queue.pop_front()?;
+        let prefix = binding::stored_prefix(&first.id);
+        let id = prefix.as_ref().unwrap_or(&first.id);
         // An id that was reused after it expired maps to its newer position.
-        let is_current = self.positions.get(&first.id) == Some(&self.dropped);
+        let is_current = self.positions.get(id) == Some(&self.dropped);
         if is_current {
-            self.positions.remove(&first.id);
+            self.positions.remove(id);
         }
         self.dropped += 1;
         self.bytes -= first.bytes();
@@ -235,6 +266,7 @@ impl Inner {
         while self.queue.len() > settings.dedup_count && self.bytes > REPLY_BYTES - REDUCE_BYTES {
             if let Some(replied) = self.pop() {
                 hashes.push(fingerprint(&replied.id));
+                hashes.extend(binding::stored_prefix(&replied.id).as_ref().map(fingerprint));
                 newest = newest.max(replied.at);
             }
         }

@@ -1,7 +1,8 @@
 //! The compact part of the deduplication window: requests whose replies are no longer kept.
 //!
 //! A request is reduced to a 64-bit hash of its id. With 3 million of them, the chance that a new
-//! request is mistaken for a duplicate is less than 1 in 10^12.
+//! request is mistaken for a duplicate is less than 1 in 10^12. A [bound](super::binding) id takes
+//! two hashes, with and without its digest, and so counts as two requests.
 //!
 //! The hashes are grouped in chunks, which snapshots store like requests: with the id [`CHUNK_ID`],
 //! sequence number 0, which no stored request has, and the little-endian hashes as the reply. A

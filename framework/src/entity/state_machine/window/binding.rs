@@ -1,0 +1,44 @@
+//! Request ids that are bound to a digest of their request, so that the reuse of an id is detected.
+//!
+//! The digest is stored as the end of the request id, and so goes wherever that does: into the
+//! journal, snapshots, backups and exports. Handlers see the caller's own id. These ids are stored,
+//! so their form must never change.
+
+use duractor_journal::{RequestId, record::MAX_REQUEST_ID_BYTES};
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::entity::metadata::DIGEST_BYTES;
+
+/// The cluster level from which every member finds a request under its bound id.
+pub(crate) const LEVEL: u16 = 8;
+const SEPARATOR: char = '\u{1e}';
+
+/// Returns the form in which a request id is stored with a digest. An id that leaves no room for
+/// the digest is replaced with its hash.
+pub(crate) fn bind(id: &RequestId, digest: &str) -> RequestId {
+    let bound = match id.as_str() {
+        id if id.len() + 1 + DIGEST_BYTES <= MAX_REQUEST_ID_BYTES => {
+            format!("{id}{SEPARATOR}{digest}")
+        }
+        id => format!("{SEPARATOR}{:032x}{SEPARATOR}{digest}", xxh3_128(id.as_bytes())),
+    };
+    RequestId::new(&bound).unwrap_or_else(|_| id.clone())
+}
+
+/// Returns the part of a bound id that does not depend on the digest, given the caller's id.
+pub(super) fn prefix(id: &RequestId) -> RequestId {
+    bind(id, "")
+}
+
+/// Returns that part of a stored id, if the id is bound.
+pub(super) fn stored_prefix(stored: &RequestId) -> Option<RequestId> {
+    let text = stored.as_str();
+    let prefix = text.get(..text.len().checked_sub(DIGEST_BYTES)?)?;
+    RequestId::new(Some(prefix).filter(|it| it.ends_with(SEPARATOR))?).ok()
+}
+
+/// Returns a stored id without its digest.
+pub(crate) fn unbound(stored: RequestId) -> RequestId {
+    let id = |prefix: RequestId| RequestId::new(prefix.as_str().trim_matches(SEPARATOR)).ok();
+    stored_prefix(&stored).and_then(id).unwrap_or(stored)
+}
