@@ -16,8 +16,11 @@ pub enum Operation {
     Events,
     /// Streams the state.
     State,
-    /// Reads a workflow's status and result.
+    /// Reads a workflow's status and result. A `start` with `wait_ms` needs this too, so the hook
+    /// runs twice for it.
     Status,
+    /// Reads a workflow's progress.
+    Progress,
 }
 
 impl Operation {
@@ -28,6 +31,7 @@ impl Operation {
             Self::Events => "events",
             Self::State => "state",
             Self::Status => "status",
+            Self::Progress => "progress",
         }
     }
 
@@ -35,7 +39,7 @@ impl Operation {
     /// otherwise `POST`.
     #[must_use]
     pub fn is_read(self) -> bool {
-        matches!(self, Self::Events | Self::State | Self::Status)
+        matches!(self, Self::Events | Self::State | Self::Status | Self::Progress)
     }
 }
 

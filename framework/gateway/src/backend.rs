@@ -9,7 +9,7 @@ use duractor::{
     query::{Change, PastState},
     tenant::Tenant,
     watch::Watch,
-    workflow::{Run, Workflow},
+    workflow::{Progress, Run, Workflow, WorkflowError},
 };
 
 /// A [`Node`] or a [`Client`].
@@ -102,8 +102,13 @@ impl<E: EventSourced> Entity<E> {
 }
 
 impl<W: Workflow> Entity<Run<W>> {
-    /// Waits until the workflow has ended, or cannot be watched. Its status tells which.
-    pub(crate) async fn ended(&self) {
-        either!(self, run => drop(run.result().await));
+    pub(crate) async fn result(&self) -> Result<W::Reply, WorkflowError> {
+        either!(self, run => run.result().await)
+    }
+}
+
+impl<W: Progress> Entity<Run<W>> {
+    pub(crate) async fn progress(&self) -> Result<Option<W::Value>, AskError> {
+        either!(self, run => run.progress().await)
     }
 }

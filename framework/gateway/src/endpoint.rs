@@ -13,13 +13,15 @@ use duractor::{
     Command, EventSourced, Handle, RequestId, codec::JsonForm, entities::Metadata, tenant::Tenant,
 };
 use futures_util::future::{BoxFuture, Shared};
-use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::{
     access::Operation,
     backend::{Backend, Entity},
+    idempotency::{Identify, identity},
+    integers,
     limits::Limits,
     problem::{Code, Problem},
 };
@@ -35,6 +37,8 @@ pub(crate) struct Endpoint {
     pub(crate) input: Option<(TypeId, Arc<JsonForm>)>,
     /// The JSON Schema of the response, or of each of its messages.
     pub(crate) output: Value,
+    /// Whether the operation responds with a workflow's status if it is given `wait_ms`.
+    pub(crate) can_wait: bool,
     pub(crate) run: Box<Handler>,
 }
 
@@ -44,6 +48,22 @@ pub(crate) struct Context {
     pub(crate) limits: Limits,
     pub(crate) watches: Arc<Semaphore>,
     pub(crate) shutdown: Shared<BoxFuture<'static, ()>>,
+    pub(crate) identify: Box<Identify>,
+    pub(crate) has_safe_integers: bool,
+}
+
+impl Context {
+    /// Returns JSON in the form in which callers receive it.
+    pub(crate) fn output(&self, mut json: Value) -> Value {
+        if self.has_safe_integers {
+            integers::quote(&mut json);
+        }
+        json
+    }
+
+    pub(crate) fn respond(&self, json: Value) -> Response {
+        Json(self.output(json)).into_response()
+    }
 }
 
 /// An authorized request.
@@ -63,32 +83,39 @@ impl Call {
         entity.map_err(|error| Problem::of_command(error, false))
     }
 
-    pub(crate) fn parse<C: Command>(&self, form: &JsonForm) -> Result<C, Problem> {
-        Ok(form.parse_command(&self.body, self.context.limits.depth)?)
-    }
-
-    pub(crate) fn query<T: DeserializeOwned>(&self) -> Result<T, Problem> {
-        let query = Query::<T>::try_from_uri(&self.caller.uri);
-        query.map(|query| query.0).map_err(|it| Problem::new(Code::BadRequest, it.body_text()))
-    }
-
-    /// Sends a command, and responds with its reply.
+    /// Sends the command in the body, which has this form, and returns its reply.
     pub(crate) async fn ask<E: Handle<C>, C: Command>(
-        self,
-        command: C,
-        output: &JsonForm,
-    ) -> Result<Response, Problem> {
+        &self,
+        form: &JsonForm,
+    ) -> Result<C::Reply, Problem> {
+        let command = form.parse_command::<C>(&self.body, self.context.limits.depth)?;
         let entity = self.entity::<E>()?;
         let has_key = self.request_id.is_some();
         if has_key && entity.ignores_request_ids() {
             let detail = "Idempotency-Key: this kind of entity does not remember requests";
             return Err(Problem::new(Code::BadRequest, detail));
         }
-        let timeout = self.context.limits.timeout;
-        let reply = entity.ask(command, self.request_id, self.metadata, timeout).await;
-        let reply = output.render_value(&reply.map_err(|it| Problem::of_command(it, has_key))?);
-        let reply = reply.map_err(|error| Problem::internal(error).maybe_executed())?;
-        Ok(Json(reply).into_response())
+        let (id, timeout) = (self.request_id.clone(), self.context.limits.timeout);
+        let reply = entity.ask(command, id, self.command_metadata(C::NAME), timeout).await;
+        reply.map_err(|error| Problem::of_command(error, has_key))
+    }
+
+    /// Returns the hook's metadata, with what binds an `Idempotency-Key` to this request.
+    fn command_metadata(&self, command: &str) -> Metadata {
+        let metadata = self.metadata.clone();
+        if self.request_id.is_none() {
+            return metadata;
+        }
+        let caller = (self.context.identify)(&self.caller, &metadata);
+        metadata.with_request_digest(&identity(command, &caller, &self.body))
+    }
+
+    /// Responds with a value of this form.
+    pub(crate) fn reply<T>(&self, form: &JsonForm, value: &T) -> Result<Response, Problem>
+    where
+        T: Serialize + DeserializeOwned + 'static,
+    {
+        Ok(self.context.respond(form.render_value(value).map_err(Problem::internal)?))
     }
 
     /// Takes one of the places for a stream or a wait.
@@ -103,6 +130,20 @@ impl Call {
         let end = tokio::time::timeout(wait, self.context.shutdown.clone());
         async move { _ = end.await }
     }
+}
+
+pub(crate) fn query<T: DeserializeOwned>(request: &Parts) -> Result<T, Problem> {
+    let query = Query::<T>::try_from_uri(&request.uri);
+    query.map(|query| query.0).map_err(|it| Problem::new(Code::BadRequest, it.body_text()))
+}
+
+/// Returns how long the caller wants to wait for a workflow.
+pub(crate) fn wait_ms(request: &Parts) -> Result<Option<u64>, Problem> {
+    #[derive(Deserialize)]
+    struct Parameters {
+        wait_ms: Option<u64>,
+    }
+    query(request).map(|Parameters { wait_ms }| wait_ms)
 }
 
 /// Returns the value of a header that may occur only once.

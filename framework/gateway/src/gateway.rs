@@ -2,13 +2,13 @@
 
 use std::{any::TypeId, collections::BTreeMap, future::pending, sync::Arc};
 
-use axum::Router;
+use axum::{Router, http::request::Parts};
 use duractor::{
     AskError, Command, EventSourced, Handle,
     codec::{JsonForm, JsonSchemas},
     entities::{CommandSet, Metadata},
     tenant::Tenant,
-    workflow::{Cancel, Run, Signal, Start, Workflow},
+    workflow::{Cancel, Progress, Run, Signal, Start, Workflow},
 };
 use futures_util::{FutureExt, future::BoxFuture};
 use serde_json::{Value, json};
@@ -18,8 +18,11 @@ use crate::{
     access::{Access, Denied, Operation},
     backend::Backend,
     endpoint::{Call, Context, Endpoint},
+    idempotency::{Identify, default_caller},
+    integers,
     limits::Limits,
     openapi,
+    problem::Problem,
     server::{Hook, Server},
     stream, workflow,
 };
@@ -66,7 +69,9 @@ pub struct Gateway {
     backend: Backend,
     hook: Box<Hook>,
     limits: Limits,
+    identify: Box<Identify>,
     has_tenants: bool,
+    has_safe_integers: bool,
     info: Value,
     shutdown: BoxFuture<'static, ()>,
     schemas: JsonSchemas,
@@ -89,7 +94,9 @@ impl Gateway {
             backend: backend.into(),
             hook: Box::new(move |access| authorize(access).boxed()),
             limits: Limits::default(),
+            identify: Box::new(default_caller),
             has_tenants: false,
+            has_safe_integers: false,
             info: json!({ "title": "Duractor gateway", "version": "1" }),
             shutdown: pending().boxed(),
             schemas: JsonSchemas::default(),
@@ -120,11 +127,23 @@ impl Gateway {
     }
 
     /// Exposes a workflow as `POST /{kind}/{key}/start`, `POST /{kind}/{key}/cancel` and
-    /// `GET /{kind}/{key}/status`. With `?wait_ms=`, the latter waits for the workflow to end.
+    /// `GET /{kind}/{key}/status`.
+    ///
+    /// With `?wait_ms=`, `start` and `status` wait that long for the run to end, and respond with
+    /// its status, even if an earlier request has started the run. Each wait counts toward
+    /// [`Limits::watches`].
     pub fn workflow<W: Workflow>(mut self) -> Self {
         let status = workflow::status::<W>(&mut self.schemas).ok_or(NO_SHAPE);
-        let gateway = self.command::<Run<W>, Start<W>>().command::<Run<W>, Cancel>();
-        gateway.expose::<Run<W>>(Operation::Status, status)
+        let start = workflow::start::<W>(&mut self.schemas).ok_or(NO_SHAPE);
+        self.expose::<Run<W>>(Operation::Command(Start::<W>::NAME), start)
+            .command::<Run<W>, Cancel>()
+            .expose::<Run<W>>(Operation::Status, status)
+    }
+
+    /// Exposes a workflow's progress as `GET /{kind}/{key}/progress`. It is `null` until it is set.
+    pub fn progress<W: Progress>(mut self) -> Self {
+        let endpoint = workflow::progress::<W>(&mut self.schemas);
+        self.expose::<Run<W>>(Operation::Progress, endpoint.ok_or(NO_SHAPE))
     }
 
     /// Exposes one of a workflow's signals as `POST /{kind}/{key}/{name}`.
@@ -139,6 +158,35 @@ impl Gateway {
     /// must then check [`Access::tenant`] against the caller's credentials.
     pub fn tenants(self) -> Self {
         Self { has_tenants: true, ..self }
+    }
+
+    /// Sets how a caller is identified, given its request and the metadata from the hook. Only the
+    /// same caller can repeat a request with an `Idempotency-Key`; any other gets 422.
+    ///
+    /// By default, a caller is identified by the first of these that its request has: the header
+    /// `Authorization`, metadata other than the trace context, or the header `Cookie`. Use this
+    /// method if that can change between retries, as a refreshed token or a correlation id does, or
+    /// if several callers share it.
+    ///
+    /// ```
+    /// # fn example(gateway: duractor_gateway::Gateway) -> duractor_gateway::Gateway {
+    /// gateway.caller(|_, metadata| metadata.get("user").unwrap_or_default().to_owned())
+    /// # }
+    /// ```
+    pub fn caller(
+        self,
+        identify: impl Fn(&Parts, &Metadata) -> String + Send + Sync + 'static,
+    ) -> Self {
+        Self { identify: Box::new(identify), ..self }
+    }
+
+    /// Sends the integers beyond ±(2^53 − 1), which JavaScript would round, as strings of digits.
+    /// `BigInt(value)` reads both forms. This applies to replies, streams and the OpenAPI document.
+    ///
+    /// Requests may always have a string for an integer, except inside a type without a shape, such
+    /// as a `serde_json::Value` or a [`Json`](duractor::Json).
+    pub fn safe_integers(self) -> Self {
+        Self { has_safe_integers: true, ..self }
     }
 
     /// Replaces the default limits.
@@ -164,16 +212,20 @@ impl Gateway {
     /// Fails if an operation is listed twice, its kind is not registered on the node, one of its
     /// types has no shape, or its command is not in the entity's `Commands`.
     pub fn into_router(self) -> Result<Router, ExposeError> {
-        let Self { backend, hook, limits, has_tenants, .. } = self;
+        let Self { backend, hook, limits, identify, has_tenants, has_safe_integers, .. } = self;
         self.error.map_or(Ok(()), Err)?;
-        let document = openapi::document(self.info, &self.endpoints, self.schemas, has_tenants);
+        let mut document = openapi::document(self.info, &self.endpoints, self.schemas, has_tenants);
+        if has_safe_integers {
+            integers::describe(&mut document);
+        }
         let mut endpoints = BTreeMap::<_, Vec<_>>::new();
         for endpoint in self.endpoints {
             endpoints.entry(endpoint.kind).or_default().push(endpoint);
         }
         let watches = Arc::new(Semaphore::new(limits.watches.min(Semaphore::MAX_PERMITS)));
         let shutdown = self.shutdown.shared();
-        let context = Arc::new(Context { backend, limits, watches, shutdown });
+        let context =
+            Arc::new(Context { backend, limits, watches, shutdown, identify, has_safe_integers });
         Ok(Server { context, hook, has_tenants, endpoints, document }.into_router())
     }
 
@@ -207,10 +259,14 @@ fn command<E: Handle<C>, C: Command>(schemas: &mut JsonSchemas) -> Option<Endpoi
         operation: Operation::Command(C::NAME),
         input: Some((TypeId::of::<C>(), form.clone())),
         output: schemas.describe(&reply),
+        can_wait: false,
         run: Box::new(move |call: Call| {
-            let command = call.parse::<C>(&form);
-            let reply = reply.clone();
-            async move { call.ask::<E, C>(command?, &reply).await }.boxed()
+            let (form, output) = (form.clone(), reply.clone());
+            async move {
+                let reply = call.ask::<E, C>(&form).await?;
+                call.reply(&output, &reply).map_err(Problem::maybe_executed)
+            }
+            .boxed()
         }),
     })
 }

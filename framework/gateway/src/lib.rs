@@ -10,6 +10,7 @@
 //! | `GET /{kind}/{key}/events` | [`Gateway::events`] |
 //! | `GET /{kind}/{key}/state` | [`Gateway::state`] |
 //! | `POST /{kind}/{key}/start`, `POST /{kind}/{key}/cancel`, `GET /{kind}/{key}/status` | [`Gateway::workflow`] |
+//! | `GET /{kind}/{key}/progress` | [`Gateway::progress`] |
 //! | `GET /openapi.json` | Always, without the hook |
 //!
 //! See `docs/guides/gateway.md` in the repository for an example, the headers and the errors.
@@ -18,6 +19,8 @@ mod access;
 mod backend;
 mod endpoint;
 mod gateway;
+mod idempotency;
+mod integers;
 mod limits;
 mod openapi;
 mod problem;

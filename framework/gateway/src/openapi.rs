@@ -25,7 +25,7 @@ pub(crate) fn document(
         let mut item = json!({
             "operationId": id,
             "tags": [kind],
-            "parameters": parameters(*operation, has_tenants),
+            "parameters": parameters(endpoint, has_tenants),
             "responses": {
                 "200": success(*operation, output, &problem),
                 "default": {
@@ -36,11 +36,12 @@ pub(crate) fn document(
         });
         if let Some((_, form)) = &endpoint.input {
             let mut schema = schemas.describe(form);
+            let has_fields = schema["properties"] != json!({});
             if schema["type"] == "object" {
                 schema = schemas.add(&id, schema);
             }
             let content = json!({ "application/json": { "schema": schema } });
-            item["requestBody"] = json!({ "required": true, "content": content });
+            item["requestBody"] = json!({ "required": has_fields, "content": content });
         }
         let path = format!("/{}/{{key}}/{}", escape(kind), escape(name));
         paths[&path][if operation.is_read() { "get" } else { "post" }] = item;
@@ -71,11 +72,12 @@ fn success(operation: Operation, output: &Value, problem: &Value) -> Value {
         }
         Operation::Command(_) => "The reply, which may be a rejection by the application's rules.",
         Operation::Status => "The workflow's status, with its result once it has finished.",
+        Operation::Progress => "The workflow's progress, or null if it has set none.",
     };
     json!({ "description": description, "content": { "application/json": { "schema": output } } })
 }
 
-fn parameters(operation: Operation, has_tenants: bool) -> Vec<Value> {
+fn parameters(endpoint: &Endpoint, has_tenants: bool) -> Vec<Value> {
     let text = |most: usize| json!({ "type": "string", "minLength": 1, "maxLength": most });
     let number = |least: u8| json!({ "type": "integer", "minimum": least });
     let parameter = |place: &str, name: &str, schema: Value, description: &str| {
@@ -92,16 +94,20 @@ fn parameters(operation: Operation, has_tenants: bool) -> Vec<Value> {
         all.push(parameter("header", "X-Tenant", text(64), "The tenant, if not the default one."));
     }
     let wait = |description| parameter("query", "wait_ms", number(0), description);
-    match operation {
+    if endpoint.can_wait {
+        all.push(wait("How long to wait for the workflow to end. The response is its status."));
+    }
+    match endpoint.operation {
         Operation::Events | Operation::State => all.extend([
             parameter("header", "Last-Event-ID", text(64), "The id of the last message received."),
             parameter("query", "after", text(64), "An id, or `now`. `Last-Event-ID` overrides it."),
             parameter("query", "limit", number(1), "Ends the stream after this many messages."),
             wait("Ends the stream after this time."),
         ]),
-        Operation::Status => all.push(wait("How long to wait for the workflow to end.")),
+        Operation::Status | Operation::Progress => {}
         Operation::Command(_) => {
-            let description = "A repeated request with this key gets the original reply.";
+            let description =
+                "The same request with this key gets the original reply, and another 422.";
             all.push(parameter("header", "Idempotency-Key", text(128), description));
         }
     }

@@ -7,13 +7,15 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use duractor::{
-    AskError, CommitStatus, codec::JsonFormError, query::QueryError, storage::JournalError,
+    AskError, CommitStatus, codec::JsonFormError, inspect::redact, query::QueryError,
+    storage::JournalError,
 };
 use serde_json::{Value, json};
 
 use crate::access::Denied;
 
 pub(crate) const MEDIA_TYPE: &str = "application/problem+json";
+const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// The class of a problem. Callers match on its name, which must not change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,6 +28,7 @@ pub(crate) enum Code {
     BodyTimeout,
     AlreadyExecuted,
     LimitReached,
+    Quarantined,
     Erased,
     CannotResume,
     TooLarge,
@@ -51,6 +54,7 @@ impl Code {
             Self::BodyTimeout => (StatusCode::REQUEST_TIMEOUT, "body-timeout"),
             Self::AlreadyExecuted => (StatusCode::CONFLICT, "already-executed"),
             Self::LimitReached => (StatusCode::CONFLICT, "limit-reached"),
+            Self::Quarantined => (StatusCode::CONFLICT, "quarantined"),
             Self::Erased => (StatusCode::GONE, "erased"),
             Self::CannotResume => (StatusCode::GONE, "cannot-resume"),
             Self::TooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "too-large"),
@@ -89,8 +93,14 @@ impl Problem {
         Self::new(Code::Internal, "internal error; the cause has been logged")
     }
 
+    /// Creates the problem of a quarantined entity, without any payload that the reason quotes.
+    pub(crate) fn quarantined(reason: &str) -> Self {
+        let detail = format!("the entity is quarantined and needs an operator: {}", redact(reason));
+        Self::new(Code::Quarantined, detail)
+    }
+
     pub(crate) fn retryable(self) -> Self {
-        Self { retry_after: Some(Duration::from_secs(1)), ..self }
+        Self { retry_after: Some(RETRY_AFTER), ..self }
     }
 
     pub(crate) fn maybe_executed(self) -> Self {
@@ -124,12 +134,14 @@ impl Problem {
             AskError::InvalidId(error) => Self::new(Code::BadRequest, error),
             AskError::Erased { .. } => Self::new(Code::Erased, error),
             AskError::LimitReached { .. } => Self::new(Code::LimitReached, error),
+            AskError::Quarantined { reason, .. } => Self::quarantined(&reason),
             AskError::Standby { .. } => Self::new(Code::Standby, error),
             AskError::Journal(JournalError::TooLarge { .. }) => {
                 Self::new(Code::TooLarge, "the command's events are too large to store")
             }
             AskError::RequestIdReused(_) => {
-                Self::new(Code::KeyReused, "the Idempotency-Key was used for another command")
+                let detail = "the Idempotency-Key was used with another command, body or caller";
+                Self::new(Code::KeyReused, detail)
             }
             AskError::RateLimited { retry_after, .. } => {
                 Self { retry_after: Some(retry_after), ..Self::new(Code::RateLimited, error) }
@@ -143,9 +155,16 @@ impl Problem {
     }
 
     /// The cause names nodes and files, so it is only logged.
-    fn unavailable(error: impl Display) -> Self {
+    pub(crate) fn unavailable(error: impl Display) -> Self {
         tracing::debug!(%error, "gateway request cannot be served at the moment");
         Self::new(Code::Unavailable, "the entity cannot be reached at the moment").retryable()
+    }
+
+    /// Returns when a stream should be opened again, if the problem can pass. A standby may be
+    /// promoted, or the next request may reach the primary.
+    pub(crate) fn reconnect_after(&self) -> Option<Duration> {
+        let delay = self.retry_after.or((self.code == Code::Standby).then_some(RETRY_AFTER));
+        delay.map(|delay| delay.max(RETRY_AFTER))
     }
 
     pub(crate) fn to_json(&self) -> Value {

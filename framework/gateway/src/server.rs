@@ -17,9 +17,10 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use crate::{
-    access::{Access, Denied, Input},
-    endpoint::{Call, Context, Endpoint, single_header},
+    access::{Access, Denied, Input, Operation},
+    endpoint::{Call, Context, Endpoint, single_header, wait_ms},
     problem::{Code, Problem},
+    stream,
 };
 
 pub(crate) type Hook = dyn Fn(Access) -> BoxFuture<'static, Result<Metadata, Denied>> + Send + Sync;
@@ -66,14 +67,14 @@ impl Server {
             (None, Bytes::new())
         } else {
             let request_id = request_id(&caller.headers)?;
-            check_content_type(&caller.headers)?;
+            let is_json = is_json(&caller.headers)?;
             let late = |_| Problem::new(Code::BodyTimeout, "the body came too slowly").retryable();
-            let body = timeout(limits.timeout, read(body, limits.body_bytes)).await;
+            let body = timeout(limits.timeout, read(body, limits.body_bytes, is_json)).await;
             (request_id, body.map_err(late)??)
         };
         let input =
             endpoint.input.clone().map(|(ty, form)| Input { ty, form, depth: limits.depth });
-        let access = Access {
+        let access = |operation, input| Access {
             caller: caller.clone(),
             tenant: tenant.clone(),
             kind: endpoint.kind,
@@ -82,7 +83,10 @@ impl Server {
             input,
             body: body.clone(),
         };
-        let metadata = (self.hook)(access).await?;
+        let metadata = (self.hook)(access(operation, input)).await?;
+        if endpoint.can_wait && operation != Operation::Status && wait_ms(&caller)?.is_some() {
+            (self.hook)(access(Operation::Status, None)).await?;
+        }
         let context = self.context.clone();
         (endpoint.run)(Call { context, caller, tenant, key, request_id, metadata, body }).await
     }
@@ -111,7 +115,12 @@ async fn handle(
         }
         let method = if endpoint.operation.is_read() { Method::GET } else { Method::POST };
         if request.method() == method {
-            return server.call(endpoint, target.entity_key, request).await;
+            let is_stream = matches!(endpoint.operation, Operation::Events | Operation::State);
+            let headers = is_stream.then(|| request.headers().clone());
+            return match (server.call(endpoint, target.entity_key, request).await, headers) {
+                (Err(problem), Some(headers)) => Ok(stream::refuse(problem, &headers)),
+                (response, _) => response,
+            };
         }
         methods.push(method.to_string());
     }
@@ -140,23 +149,36 @@ fn request_id(headers: &HeaderMap) -> Result<Option<RequestId>, Problem> {
     id.map_err(|error| Problem::new(Code::BadRequest, format!("Idempotency-Key: {error}")))
 }
 
-/// Requires JSON even without a body, so that a browser sends no command for another site without
-/// asking first.
-fn check_content_type(headers: &HeaderMap) -> Result<(), Problem> {
-    let media_type = single_header(headers, "Content-Type")?.and_then(|it| it.split(';').next());
-    if media_type.is_some_and(|it| it.trim().eq_ignore_ascii_case("application/json")) {
-        return Ok(());
+/// Returns whether the content type is JSON. Otherwise there is none, and there must be no body.
+///
+/// A page of another origin must declare JSON even without a body, because a browser then asks the
+/// server before it sends the command. Browsers send `Origin` with every `POST`.
+fn is_json(headers: &HeaderMap) -> Result<bool, Problem> {
+    let may_be_cross_origin = match headers.get("sec-fetch-site") {
+        Some(site) => site != "same-origin",
+        None => headers.contains_key(header::ORIGIN),
+    };
+    match single_header(headers, "Content-Type")?.and_then(|it| it.split(';').next()) {
+        Some(media_type) if media_type.trim().eq_ignore_ascii_case("application/json") => Ok(true),
+        None if !may_be_cross_origin => Ok(false),
+        _ => Err(not_json()),
     }
-    Err(Problem::new(Code::NotJson, "send the header `Content-Type: application/json`"))
+}
+
+fn not_json() -> Problem {
+    Problem::new(Code::NotJson, "send the header `Content-Type: application/json`")
 }
 
 /// Reads a body of at most `limit` bytes. An empty one stands for an object without fields.
-async fn read(body: Body, limit: usize) -> Result<Bytes, Problem> {
+async fn read(body: Body, limit: usize, is_json: bool) -> Result<Bytes, Problem> {
     let mut parts = body.into_data_stream();
     let mut bytes = Vec::new();
     while let Some(part) = parts.next().await {
         let broken = |error| Problem::new(Code::BadRequest, format!("incomplete body: {error}"));
         let part = part.map_err(broken)?;
+        if !is_json && !part.is_empty() {
+            return Err(not_json());
+        }
         if bytes.len() + part.len() > limit {
             return Err(Problem::new(Code::TooLarge, format!("the body exceeds {limit} bytes")));
         }

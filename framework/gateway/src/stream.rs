@@ -2,9 +2,12 @@
 
 use std::{collections::BTreeMap, convert::Infallible, num::NonZeroU64, sync::Arc, time::Duration};
 
-use axum::response::{
-    IntoResponse, Response,
-    sse::{Event as Message, KeepAlive, Sse},
+use axum::{
+    http::{HeaderMap, header},
+    response::{
+        IntoResponse, Response,
+        sse::{Event as Message, KeepAlive, Sse},
+    },
 };
 use duractor::{
     Event, EventSourced,
@@ -18,7 +21,7 @@ use serde_json::{Value, json};
 
 use crate::{
     access::Operation,
-    endpoint::{Call, Endpoint, Handler, single_header},
+    endpoint::{Call, Endpoint, Handler, query, single_header},
     problem::Problem,
 };
 
@@ -70,7 +73,7 @@ pub(crate) fn events<E: EventSourced>(schemas: &mut JsonSchemas) -> Option<Endpo
         let watch = call.entity::<E>().map(|entity| entity.watch());
         respond(call, watch, render.clone()).boxed()
     });
-    Some(Endpoint { kind: E::KIND, operation, input: None, output, run })
+    Some(Endpoint { kind: E::KIND, operation, input: None, output, can_wait: false, run })
 }
 
 /// Returns the endpoint for a kind's state, unless that has no shape.
@@ -95,7 +98,7 @@ pub(crate) fn state<E: EventSourced>(schemas: &mut JsonSchemas) -> Option<Endpoi
         let watch = call.entity::<E>().map(|entity| entity.watch_state());
         respond(call, watch, render.clone()).boxed()
     });
-    Some(Endpoint { kind: E::KIND, operation, input: None, output, run })
+    Some(Endpoint { kind: E::KIND, operation, input: None, output, can_wait: false, run })
 }
 
 /// The data of a message.
@@ -106,7 +109,7 @@ async fn respond<T: Send + 'static>(
     watch: Result<Watch<T>, Problem>,
     render: Arc<dyn Fn(T) -> Rendered + Send + Sync>,
 ) -> Result<Response, Problem> {
-    let Parameters { after, limit, wait_ms } = call.query()?;
+    let Parameters { after, limit, wait_ms } = query(&call.caller)?;
     // A browser that reconnects sends the header together with the original URL.
     let resumed = single_header(&call.caller.headers, "Last-Event-ID")?;
     let watch = match resumed.filter(|id| !id.is_empty()).or(after.as_deref()) {
@@ -120,8 +123,9 @@ async fn respond<T: Send + 'static>(
     // The id lets a caller resume even if it is disconnected before the first item.
     let first = with_id(Message::default().comment("connected"), watch.cursor());
     let remaining = limit.map_or(u64::MAX, NonZeroU64::get);
+    let context = call.context.clone();
     let rest = stream::unfold((watch, remaining, permit), move |(mut watch, remaining, permit)| {
-        let render = render.clone();
+        let (render, context) = (render.clone(), context.clone());
         async move {
             if remaining == 0 {
                 return None;
@@ -129,12 +133,10 @@ async fn respond<T: Send + 'static>(
             let item = watch.next().await?.map_err(Problem::from).and_then(&*render);
             let (message, remaining) = match item {
                 Ok(data) => {
-                    let message = Message::default().data(data.to_string());
+                    let message = Message::default().data(context.output(data).to_string());
                     (with_id(message, watch.cursor()), remaining - 1)
                 }
-                Err(problem) => {
-                    (Message::default().event("problem").data(problem.to_json().to_string()), 0)
-                }
+                Err(problem) => (problem_message(&problem), 0),
             };
             Some((message, (watch, remaining, permit)))
         }
@@ -144,6 +146,27 @@ async fn respond<T: Send + 'static>(
     let body = Sse::new(all).keep_alive(KeepAlive::new().interval(KEEP_ALIVE));
     // The header turns off buffering in nginx.
     Ok(([("x-accel-buffering", "no")], body).into_response())
+}
+
+/// Responds to a request whose stream cannot start.
+///
+/// A browser's `EventSource` gives up after any status but 200. If the problem can pass, it
+/// therefore gets a stream with only that problem, after which it reconnects.
+pub(crate) fn refuse(problem: Problem, request: &HeaderMap) -> Response {
+    let is_event_source = request.get(header::ACCEPT).is_some_and(|it| it == "text/event-stream");
+    let Some(delay) = problem.reconnect_after().filter(|_| is_event_source) else {
+        return problem.into_response();
+    };
+    let mut message = problem_message(&problem).retry(delay);
+    // By the standard, a message without an id makes the client forget its position.
+    if let Ok(Some(id)) = single_header(request, "Last-Event-ID") {
+        message = message.id(id);
+    }
+    Sse::new(stream::iter([Ok::<_, Infallible>(message)])).into_response()
+}
+
+fn problem_message(problem: &Problem) -> Message {
+    Message::default().event("problem").data(problem.to_json().to_string())
 }
 
 fn with_id(message: Message, cursor: Option<WatchCursor>) -> Message {

@@ -1,52 +1,110 @@
-//! A workflow's status, which a caller can wait for.
+//! A workflow's start, status and progress. A caller can wait for its end.
 
-use std::{pin::pin, sync::Arc};
+use std::{any::TypeId, pin::pin, sync::Arc};
 
-use axum::{
-    Json,
-    response::{IntoResponse, Response},
-};
+use axum::response::Response;
 use duractor::{
-    Command,
     codec::{JsonForm, JsonSchemas},
-    workflow::{Run, Status, Workflow},
+    workflow::{Progress, Run, Start, Status, Workflow, WorkflowError, WorkflowStatus},
 };
-use futures_util::{FutureExt, future::select};
-use serde::Deserialize;
+use futures_util::{
+    FutureExt,
+    future::{Either, select},
+};
+use serde_json::json;
+use tokio::time::timeout;
 
 use crate::{
     access::Operation,
-    endpoint::{Call, Endpoint},
+    endpoint::{Call, Endpoint, wait_ms},
     problem::Problem,
 };
 
-#[derive(Deserialize)]
-struct Parameters {
-    #[serde(default)]
-    wait_ms: u64,
+/// Returns the endpoint that starts a workflow, unless its input or output has no shape.
+pub(crate) fn start<W: Workflow>(schemas: &mut JsonSchemas) -> Option<Endpoint> {
+    let input = Arc::new(JsonForm::of_command::<Start<W>>()?);
+    let status = JsonForm::of_value::<WorkflowStatus<W::Reply>>()?;
+    let output = json!({ "oneOf": [{ "type": "boolean" }, schemas.describe(&status)] });
+    let status = Arc::new(status);
+    Some(Endpoint {
+        kind: W::KIND,
+        operation: Operation::Command(<Start<W> as duractor::Command>::NAME),
+        input: Some((TypeId::of::<Start<W>>(), input.clone())),
+        output,
+        can_wait: true,
+        run: Box::new(move |call| start_and_wait::<W>(call, input.clone(), status.clone()).boxed()),
+    })
 }
 
-/// Returns the endpoint for a workflow's status, unless its result has no shape.
+/// Returns the endpoint for a workflow's status, unless its output has no shape.
 pub(crate) fn status<W: Workflow>(schemas: &mut JsonSchemas) -> Option<Endpoint> {
-    let form = Arc::new(JsonForm::of_value::<<Status<W> as Command>::Reply>()?);
+    let form = Arc::new(JsonForm::of_value::<WorkflowStatus<W::Reply>>()?);
     Some(Endpoint {
         kind: W::KIND,
         operation: Operation::Status,
         input: None,
         output: schemas.describe(&form),
-        run: Box::new(move |call| respond::<W>(call, form.clone()).boxed()),
+        can_wait: true,
+        run: Box::new(move |call| read_status::<W>(call, form.clone()).boxed()),
     })
 }
 
-async fn respond<W: Workflow>(call: Call, form: Arc<JsonForm>) -> Result<Response, Problem> {
-    let Parameters { wait_ms } = call.query()?;
+/// Returns the endpoint for a workflow's progress, unless that has no shape.
+pub(crate) fn progress<W: Progress>(schemas: &mut JsonSchemas) -> Option<Endpoint> {
+    let form = Arc::new(JsonForm::of_value::<Option<W::Value>>()?);
+    Some(Endpoint {
+        kind: W::KIND,
+        operation: Operation::Progress,
+        input: None,
+        output: schemas.describe(&form),
+        can_wait: false,
+        run: Box::new(move |call| read_progress::<W>(call, form.clone()).boxed()),
+    })
+}
+
+async fn start_and_wait<W: Workflow>(
+    call: Call,
+    input: Arc<JsonForm>,
+    status: Arc<JsonForm>,
+) -> Result<Response, Problem> {
+    let wait_ms = wait_ms(&call.caller)?;
+    let _permit = wait_ms.filter(|ms| *ms > 0).map(|_| call.watch_permit()).transpose()?;
+    let is_new = call.ask::<Run<W>, Start<W>>(&input).await?;
+    let Some(wait_ms) = wait_ms else { return Ok(call.context.respond(is_new.into())) };
+    await_status::<W>(&call, wait_ms, &status).await.map_err(Problem::maybe_executed)
+}
+
+async fn read_status<W: Workflow>(call: Call, form: Arc<JsonForm>) -> Result<Response, Problem> {
+    let wait_ms = wait_ms(&call.caller)?.unwrap_or(0);
+    let _permit = (wait_ms > 0).then(|| call.watch_permit()).transpose()?;
+    await_status::<W>(&call, wait_ms, &form).await
+}
+
+async fn await_status<W: Workflow>(
+    call: &Call,
+    wait_ms: u64,
+    form: &JsonForm,
+) -> Result<Response, Problem> {
     let run = call.entity::<Run<W>>()?;
     if wait_ms > 0 {
-        let _permit = call.watch_permit()?;
-        select(pin!(run.ended()), pin!(call.end_of_wait(wait_ms))).await;
+        match select(pin!(run.result()), pin!(call.end_of_wait(wait_ms))).await {
+            Either::Left((Ok(output), _)) => {
+                return call.reply(form, &WorkflowStatus::Finished(output));
+            }
+            Either::Left((Err(WorkflowError::Quarantined(reason)), _)) => {
+                return Err(Problem::quarantined(&reason));
+            }
+            // The status tells what else has happened.
+            _ => {}
+        }
     }
-    let timeout = call.context.limits.timeout;
-    let status = run.ask(Status::<W>::default(), None, call.metadata, timeout).await;
-    let status = form.render_value(&status.map_err(Problem::of_read)?);
-    Ok(Json(status.map_err(Problem::internal)?).into_response())
+    let (metadata, timeout) = (call.metadata.clone(), call.context.limits.timeout);
+    let status = run.ask(Status::<W>::default(), None, metadata, timeout).await;
+    call.reply(form, &status.map_err(Problem::of_read)?)
+}
+
+async fn read_progress<W: Progress>(call: Call, form: Arc<JsonForm>) -> Result<Response, Problem> {
+    let run = call.entity::<Run<W>>()?;
+    let progress = timeout(call.context.limits.timeout, run.progress()).await;
+    call.reply(&form, &progress.map_err(Problem::unavailable)?.map_err(Problem::of_read)?)
 }

@@ -173,6 +173,30 @@ async fn bad_input_is_rejected_without_effect() {
 }
 
 #[tokio::test]
+async fn empty_request_needs_no_content_type_unless_another_site_sends_it() {
+    let (node, _dir) = node(EntitySettings::default()).await;
+    let api = Api::serve(adder(&node)).await;
+    let origin = ("origin", "http://127.0.0.1");
+    for (headers, body, status) in [
+        (vec![], "", 200),
+        (vec![origin, ("sec-fetch-site", "same-origin")], "", 200),
+        (vec![origin, ("content-type", "application/json")], "", 200),
+        (vec![], "{}", 415),
+        (vec![origin], "", 415),
+        (vec![origin, ("sec-fetch-site", "same-site")], "", 415),
+        (vec![("sec-fetch-site", "cross-site")], "", 415),
+        (vec![("content-type", "application/x-www-form-urlencoded")], "", 415),
+    ] {
+        let reply = api.request("POST", "/counter/a/Get", &headers, body.into()).await;
+        assert_eq!(reply.status, status, "{headers:?} {body}");
+    }
+    let paths = &api.get("/openapi.json").await.json["paths"];
+    for (path, is_required) in [("/counter/{key}/Get", false), ("/counter/{key}/Add", true)] {
+        assert_eq!(paths[path]["post"]["requestBody"]["required"], is_required);
+    }
+}
+
+#[tokio::test]
 async fn errors_say_whether_the_command_may_have_taken_effect() {
     let (node, _dir) = node(EntitySettings::default()).await;
     let limits = Limits::default().timeout(Duration::from_secs(1));
@@ -227,6 +251,8 @@ async fn gateway_works_over_a_client() {
     let api = Api::serve(gateway.events::<Counter>()).await;
     assert_eq!(api.post("/counter/a/Add", KEY, "5").await.json, 5);
     assert_eq!(api.post("/counter/a/Add", KEY, "5").await.json, 5);
+    let reused = api.post("/counter/a/Add", KEY, "6").await;
+    assert_eq!(reused.rejection(), (422, "idempotency-key-reused"));
     let first = api.watch("/counter/a/events", &[]).await.next().await.unwrap();
     assert_eq!(first["event"], json!({ "Added": 5 }));
     client.shutdown().await;

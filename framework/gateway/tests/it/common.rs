@@ -58,6 +58,20 @@ pub(crate) struct Note {
     rank: Option<u8>,
 }
 
+/// Adds 1, and replies with a text of this length.
+#[derive(Command)]
+#[command(reply = String)]
+pub(crate) struct Pad(pub(crate) usize);
+
+/// Adds 1. Its `Value` makes all its fields travel as JSON.
+#[derive(Command)]
+#[command(reply = (u64, Vec<Tree>))]
+pub(crate) struct Plant {
+    id: u64,
+    trees: Vec<Tree>,
+    details: Option<Value>,
+}
+
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Tree {
     Leaf,
@@ -73,7 +87,7 @@ impl EventSourced for Counter {
     const KIND: &'static str = "counter";
     type State = i64;
     type Event = Added;
-    type Commands = (Add, Get, Delete, Hang, Panic, Echo, Note);
+    type Commands = (Add, Get, Delete, Hang, Panic, Echo, Note, Pad, Plant);
 
     fn apply(total: &mut i64, Added(by): &Added) {
         *total += by;
@@ -107,6 +121,8 @@ handlers! {
     Panic: |_, _| panic!("a secret");
     Echo: |_, Echo(trees)| Effect::reply(trees);
     Note: |_, note| Effect::reply((note.details, note.rank));
+    Pad: |_, Pad(bytes)| Self::persist(Added(1)).reply(move |_| "x".repeat(bytes));
+    Plant: |_, Plant { id, trees, .. }| Self::persist(Added(1)).reply(move |_| (id, trees));
 }
 
 pub(crate) async fn allow(_: Access) -> Result<Metadata, Denied> {
@@ -177,6 +193,7 @@ impl Api {
 
     pub(crate) async fn watch(&self, path: &str, headers: Headers<'_>) -> Messages {
         let response = self.send("GET", path, headers, Body::empty()).await;
+        assert_eq!(response.status(), 200);
         assert_eq!(response.headers()["content-type"], "text/event-stream");
         let body = response.into_body().into_data_stream();
         Messages { body, text: String::new(), last_id: String::new() }

@@ -4,6 +4,8 @@
 
 mod commands;
 mod common;
+mod idempotency;
+mod integers;
 mod openapi;
 mod streams;
 mod workflows;

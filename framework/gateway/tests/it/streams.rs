@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use duractor::prelude::*;
-use duractor_gateway::{Gateway, Limits};
+use duractor_gateway::{Denied, Gateway, Limits};
 use serde_json::json;
 use tokio::sync::oneshot;
 
@@ -82,4 +82,24 @@ async fn streams_are_limited_in_number_and_time() {
     let limits = Limits::default().max_wait(Duration::from_millis(10));
     let api = Api::serve(watcher(&node).limits(limits)).await;
     assert_eq!(api.watch("/counter/a/events?wait_ms=3600000", &[]).await.next().await, None);
+}
+
+// A 503 on reconnecting ended a browser's `EventSource` for good. It now gets a stream that ends.
+#[tokio::test]
+async fn event_source_gets_transient_problems_as_messages() {
+    let (node, _dir) = node(EntitySettings::default()).await;
+    let deny = |denied| Gateway::new(node.clone(), move |_| async move { Err(denied) });
+    let full = Api::serve(watcher(&node).limits(Limits::default().watches(0))).await;
+    let undecided = Api::serve(deny(Denied::Unavailable).events::<Counter>()).await;
+    let forbidden = Api::serve(deny(Denied::Forbidden).events::<Counter>()).await;
+    let stopped = Api::serve(watcher(&node)).await;
+    node.shutdown().await;
+    let browser = [("accept", "text/event-stream"), ("last-event-id", "7")];
+    for (api, name) in [(full, "busy"), (undecided, "unavailable"), (stopped, "unavailable")] {
+        let mut messages = api.watch("/counter/a/events", &browser).await;
+        assert_eq!(messages.next().await.unwrap()["type"], format!("urn:duractor:problem:{name}"));
+        assert_eq!((messages.next().await, &*messages.last_id), (None, "7"));
+    }
+    let last = forbidden.request("GET", "/counter/a/events", &browser, "".into()).await;
+    assert_eq!(last.rejection(), (403, "forbidden"));
 }

@@ -1,0 +1,133 @@
+//! Tests of an `Idempotency-Key` that is used again.
+
+use duractor::{
+    RequestId, Seq,
+    entities::{Metadata, TraceContext},
+    prelude::*,
+};
+use duractor_gateway::{Access, Denied, Gateway};
+use serde_json::json;
+
+use crate::common::*;
+
+const KEY: (&str, &str) = ("idempotency-key", "one");
+const REUSED: (u16, &str) = (422, "idempotency-key-reused");
+
+async fn authorize(access: Access) -> Result<Metadata, Denied> {
+    let header = |name: &str| access.caller.headers.get(name).map(|it| it.to_str().unwrap());
+    let metadata = Metadata::new().with_trace(header("traceparent").and_then(TraceContext::parse));
+    Ok(header("user").into_iter().fold(metadata, |it, user| it.with("user", user).unwrap()))
+}
+
+fn gateway(node: &Node) -> Gateway {
+    let gateway = Gateway::new(node.clone(), authorize).command::<Counter, Add>();
+    gateway.command::<Counter, Pad>().command::<Counter, Plant>()
+}
+
+// Only the key was compared, so a request with another body got the first one's reply and was
+// silently dropped. The key is now stored with a digest of the request.
+#[tokio::test]
+async fn other_body_is_rejected_even_after_a_restart() {
+    let long = |last| format!("{}{last}", "k".repeat(127));
+    let keys = ["one".to_owned(), "k".repeat(95), "k".repeat(96), long('a'), long('b')];
+    let snapshots = EntitySettings::default().snapshot_every(1);
+    for settings in [EntitySettings::default(), snapshots] {
+        let dir = tempfile::tempdir().unwrap();
+        for _ in 0..2 {
+            let builder = Node::builder(dir.path()).register(Counter(settings.clone()));
+            let node = builder.start().await.unwrap();
+            let api = Api::serve(gateway(&node)).await;
+            for (key, total) in keys.iter().zip(1..) {
+                let key = [("idempotency-key", key.as_str())];
+                assert_eq!(api.post("/counter/a/Add", &key, "1").await.json, total);
+                assert_eq!(api.post("/counter/a/Add", &key, "2").await.rejection(), REUSED);
+            }
+            node.shutdown().await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn bodies_are_compared_as_json_values() {
+    let (node, _dir) = node(EntitySettings::default()).await;
+    let api = Api::serve(gateway(&node)).await;
+    let plant = async |body: &str| api.post("/counter/a/Plant", &[KEY], body).await;
+    let first =
+        r#"{"id":1,"trees":[{"Fruit":{"grams":1,"seeds":99999999999999999991,"name":"a"}}]}"#;
+    let same = r#" { "trees": [ {"Fruit": {"name": "\u0061", "seeds": 99999999999999999991,
+        "grams": 1}} ], "id": 1 } "#;
+    let reply = plant(first).await;
+    assert_eq!((reply.status, plant(same).await.json), (200, reply.json));
+    assert_eq!(plant(&first.replace("91", "92")).await.rejection(), REUSED);
+    assert_eq!(node.entity::<Counter>("a").unwrap().ask(Get).await.unwrap(), 1);
+}
+
+#[tokio::test]
+async fn only_the_same_caller_gets_the_reply() {
+    let (node, _dir) = node(EntitySettings::default()).await;
+    let api = Api::serve(gateway(&node)).await;
+    let trace = ("traceparent", "00-000000000000000000000000000000a1-00000000000000b2-01");
+    for name in ["authorization", "user", "cookie"] {
+        let path = format!("/counter/{name}/Add");
+        assert_eq!(api.post(&path, &[KEY, (name, "ada")], "5").await.json, 5);
+        assert_eq!(api.post(&path, &[KEY, (name, "ada"), trace], "5").await.json, 5);
+        assert_eq!(api.post(&path, &[KEY, (name, "bob")], "5").await.rejection(), REUSED);
+        assert_eq!(api.post(&path, &[KEY], "5").await.rejection(), REUSED);
+    }
+
+    let by_user = gateway(&node).caller(|_, metadata| metadata.get("user").unwrap().to_owned());
+    let api = Api::serve(by_user).await;
+    for (user, token, status) in [("ada", "old", 200), ("ada", "new", 200), ("bob", "old", 422)] {
+        let headers = [KEY, ("user", user), ("authorization", token)];
+        assert_eq!(api.post("/counter/a/Add", &headers, "5").await.status, status);
+    }
+    let counter = node.entity::<Counter>("a").unwrap();
+    let history = counter.history_with_metadata(Seq(1), 10).await.unwrap();
+    let [(event, metadata)] = &history[..] else { panic!("{} events", history.len()) };
+    assert_eq!(metadata.iter().collect::<Vec<_>>(), [("user", "ada")]);
+    assert_eq!(event.request_id, RequestId::new("one").ok());
+}
+
+/// The gateway of an earlier release sends the key as a plain request id.
+#[tokio::test]
+async fn request_runs_once_if_one_attempt_has_no_digest() {
+    let (node, _dir) = node(EntitySettings::default()).await;
+    let api = Api::serve(gateway(&node)).await;
+    let plain = async |key: &str| {
+        let counter = node.entity::<Counter>(key).unwrap();
+        counter.ask(Add(5)).request_id(RequestId::new("one").unwrap()).await.unwrap()
+    };
+    assert_eq!(plain("a").await, 5);
+    assert_eq!(api.post("/counter/a/Add", &[KEY], "5").await.json, 5);
+    assert_eq!(api.post("/counter/b/Add", &[KEY], "5").await.json, 5);
+    assert_eq!(plain("b").await, 5);
+}
+
+#[tokio::test]
+async fn other_body_is_rejected_after_the_reply_is_dropped() {
+    // A count of 1 reduces the first request to a fingerprint, and the other drops only its reply.
+    for count in [1, 1000] {
+        let (node, _dir) = node(EntitySettings::default().dedup_count(count)).await;
+        let api = Api::serve(gateway(&node)).await;
+        assert_eq!(api.post("/counter/a/Pad", &[KEY], "200").await.json, json!("x".repeat(200)));
+        let counter = node.entity::<Counter>("a").unwrap();
+        for _ in 0..9 {
+            counter.ask(Pad(500_000)).with_generated_request_id().await.unwrap();
+        }
+        let retry = api.post("/counter/a/Pad", &[KEY], "200").await;
+        assert_eq!(retry.problem(), (409, "already-executed", true, false));
+        assert_eq!(api.post("/counter/a/Pad", &[KEY], "201").await.rejection(), REUSED);
+    }
+}
+
+/// Entities store these ids, so they must never change.
+#[tokio::test]
+async fn stored_request_id_is_stable() {
+    let (node, _dir) = node(EntitySettings::default()).await;
+    let api = Api::serve(gateway(&node)).await;
+    let stored = RequestId::new("one\u{1e}d47ca436cf11043ecf6fb2b26851f86a").unwrap();
+    node.entity::<Counter>("a").unwrap().ask(Add(5)).request_id(stored).await.unwrap();
+    let headers = [KEY, ("authorization", "Bearer ada")];
+    assert_eq!(api.post("/counter/a/Add", &headers, "5").await.json, 5);
+    assert_eq!(api.post("/counter/a/Add", &headers, "6").await.rejection(), REUSED);
+}
