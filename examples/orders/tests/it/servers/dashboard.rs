@@ -12,7 +12,7 @@ use crate::prelude::*;
 const MARKUP: &str = "<img src=x onerror=window.injected=1>";
 
 /// A browser session. Dropping it kills the driver and the browser.
-struct Browser {
+pub(super) struct Browser {
     driver: Child,
     session: String,
     _profile: TempDir,
@@ -26,7 +26,7 @@ impl Drop for Browser {
 }
 
 impl Browser {
-    async fn start() -> Self {
+    pub(super) async fn start() -> Self {
         let profile = tempfile::tempdir().unwrap();
         let mut driver = Command::new("chromedriver")
             .arg("--port=0")
@@ -61,7 +61,7 @@ impl Browser {
         browser
     }
 
-    async fn command(&self, path: &str, body: Value) -> Value {
+    pub(super) async fn command(&self, path: &str, body: Value) -> Value {
         let method = if body.is_null() { Method::GET } else { Method::POST };
         let (status, reply) =
             request(method, &format!("{}/{path}", self.session), &body).await.unwrap();
@@ -69,12 +69,12 @@ impl Browser {
         reply["value"].clone()
     }
 
-    async fn evaluate(&self, expression: &str) -> Value {
+    pub(super) async fn evaluate(&self, expression: &str) -> Value {
         let script = json!({ "script": format!("return {expression}"), "args": [] });
         self.command("execute/sync", script).await
     }
 
-    async fn until(&self, condition: &str) {
+    pub(super) async fn until(&self, condition: &str) {
         until(condition, async || self.evaluate(condition).await == true).await;
     }
 

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use tokio::{io::Lines, process::ChildStdout};
 
-use super::{Cluster, PATIENCE};
+use super::{Cluster, PATIENCE, attempt, dashboard::Browser};
 use crate::prelude::*;
 
 const ID: &str = "0123456789abcdef0123456789abcdef";
@@ -102,6 +102,45 @@ async fn curl_places_and_watches_an_order_across_a_failover() {
         let (_, problem) = super::request(Method::POST, &url, &json!({})).await.unwrap();
         assert_eq!(problem["status"], status, "{path}: {problem}");
     }
+}
+
+#[tokio::test]
+#[ignore = "needs curl, chromium and chromedriver; .ci/servers installs them"]
+async fn event_source_follows_an_order_across_a_failover() {
+    let (mut cluster, browser) = tokio::join!(Cluster::start(3, &[]), Browser::start());
+    send(cluster.service[0], "Place", json!({ "customer": "ada", "lines": [] })).await;
+    let owner = owner(&cluster).await;
+    let (survivor, third) = (cluster.service[(owner + 1) % 3], (owner + 2) % 3);
+    browser.command("url", json!({ "url": format!("http://{survivor}/api/openapi.json") })).await;
+    // The first stream stays open, and the second keeps reconnecting.
+    let follow = format!(
+        "void (window.streams = ['', '?wait_ms=200'].map((query) => {{
+            const source = new EventSource('order/{ID}/events' + query);
+            const stream = {{ seen: [], problems: 0 }};
+            source.onmessage = (message) => stream.seen.push(JSON.parse(message.data).seq);
+            source.addEventListener('problem', () => stream.problems++);
+            return stream;
+        }}))"
+    );
+    browser.evaluate(&follow).await;
+    browser.until("streams.every((it) => it.seen.length > 0)").await;
+
+    // No new owner can be elected until the browser has failed to reconnect.
+    cluster.signal(third, "-STOP").await;
+    cluster.processes[owner].kill().await.unwrap();
+    browser.until("streams[1].problems > 0").await;
+    cluster.signal(third, "-CONT").await;
+    let line = json!({ "line": { "sku": "tea", "quantity": 2, "unit_cents": 150 } });
+    send(survivor, "AddLine", line).await;
+    send(survivor, "Pay", json!({ "amount_cents": 300 })).await;
+    browser.until("streams.every((it) => it.seen.includes(3))").await;
+    let seen = browser.evaluate("streams.map((it) => it.seen)").await;
+    assert_eq!(seen, json!([[1, 2, 3], [1, 2, 3]]));
+
+    // The new owner knows the body of the first request.
+    let url = format!("http://{survivor}/api/order/{ID}/Place");
+    let other = json!({ "customer": "bob", "lines": [] });
+    assert_eq!(attempt(&Method::POST, &url, "Place", &other, PATIENCE).await.unwrap().0, 422);
 }
 
 /// Returns the directory of the virtual environment that has the generator and its libraries.
