@@ -133,6 +133,39 @@ pub(crate) fn integer<T: FromStr>(json: &str) -> Option<T> {
     text.strip_suffix(".0").unwrap_or(text).parse().ok()
 }
 
+/// Removes the quotes around the integers of a value that stays JSON. Returns `None` if the value
+/// is to be left as it is.
+fn unquote(shape: &Shape, ty: &Type, json: &str, depth: usize) -> Option<String> {
+    let part = |ty: Option<&Type>, json: &RawValue| {
+        let changed = ty.and_then(|ty| unquote(shape, ty, json.get(), depth + 1));
+        changed.unwrap_or_else(|| json.get().to_owned())
+    };
+    let array = |types: &mut dyn Iterator<Item = &Type>| {
+        let items = serde_json::from_str::<Vec<&RawValue>>(json).ok()?.into_iter();
+        let items: Vec<_> = items.map(|item| part(types.next(), item)).collect();
+        Some(format!("[{}]", items.join(",")))
+    };
+    let object = |known: &[Member], other: Option<&Type>| {
+        let members = serde_json::from_str::<Members<'_>>(json).ok()?.0.into_iter();
+        let members = members.map(|(name, value)| {
+            let ty = known.iter().find(|it| it.is_named(&name)).map(|it| &it.ty).or(other);
+            format!("{}:{}", serde_json::Value::String(name), part(ty, value))
+        });
+        Some(format!("{{{}}}", members.collect::<Vec<_>>().join(",")))
+    };
+    match shape.resolve(ty) {
+        _ if depth > MAX_DEPTH => None,
+        Type::U64 | Type::U128 => integer::<u128>(json).map(|it| it.to_string()),
+        Type::I64 | Type::I128 => integer::<i128>(json).map(|it| it.to_string()),
+        Type::Option(inner) => unquote(shape, inner, json, depth + 1),
+        Type::Seq(item) => array(&mut std::iter::repeat(&**item)),
+        Type::Tuple(items) => array(&mut items.iter()),
+        Type::Map(_, value) => object(&[], Some(value)),
+        Type::Struct(members) | Type::Enum(members) => object(members, None),
+        _ => None,
+    }
+}
+
 fn names(members: &[Member]) -> String {
     members.iter().map(|member| format!("{:?}", member.name)).collect::<Vec<_>>().join(", ")
 }
@@ -162,7 +195,9 @@ impl<'a> Writer<'a> {
         }
         self.depth += 1;
         match self.shape.resolve(ty) {
-            _ if self.encoding == Encoding::Json && self.depth > 1 => self.put(json),
+            _ if self.encoding == Encoding::Json && self.depth > 1 => {
+                self.put(unquote(self.shape, ty, json, self.depth).as_deref().unwrap_or(json))
+            }
             Type::Option(_) if json == "null" => self.put(false),
             Type::Option(inner) => self.put(true).and_then(|()| self.value(inner, json)),
             Type::Seq(item) => self.sequence(item, json),

@@ -11,9 +11,12 @@ use super::{
     model::{EventContents, EventInfo, StateInfo},
 };
 use crate::{
-    entity::system_state::{
-        deletion::{DELETED, is_deletion},
-        is_reserved,
+    entity::{
+        state_machine::window::binding::unbound,
+        system_state::{
+            deletion::{DELETED, is_deletion},
+            is_reserved,
+        },
     },
     runtime::actor::past::AsOf,
     services::{
@@ -190,7 +193,7 @@ fn found(record: EventRecord, schemas: Option<&StoredSchemas>) -> FoundEvent {
         is_system: &*event.name == DELETED,
         name: event.name.to_string(),
         version: event.schema_version,
-        request_id: request.map(|request| request.id),
+        request_id: request.map(|request| unbound(request.id)),
         payload_bytes: payload.len() as u64,
         contents: json.map(|json| EventContents { metadata, payload, json }),
     };

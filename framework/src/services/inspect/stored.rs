@@ -17,7 +17,10 @@ use crate::{
         error::AskError,
         pending_work::PendingDelivery,
         settings::EntitySettings,
-        state_machine::{StateMachine, image, window::DedupWindow},
+        state_machine::{
+            StateMachine, image,
+            window::{DedupWindow, binding::unbound},
+        },
         system_state::{Reserved, SystemState, deletion::is_marker, is_reserved},
     },
     runtime::{
@@ -92,7 +95,7 @@ fn split(record: EventRecord, contents: bool) -> (EventHeader, Option<Bytes>) {
         timestamp,
         name: event.name.to_string(),
         version: event.schema_version,
-        request_id: request.map(|request| request.id),
+        request_id: request.map(|request| unbound(request.id)),
         payload_bytes: event.payload.len() as u64,
         metadata: if contents { event.metadata } else { Default::default() },
     };
