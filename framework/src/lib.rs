@@ -290,6 +290,8 @@ pub mod prelude {
 pub mod __private {
     pub use crate::codec::{
         Decoder, Encoder,
+        catalog::ReplyHistory,
+        command::ReplyUpcasts,
         declare::CommandLayout,
         digest::{Canonical, Failed},
         event::upcast,

@@ -30,8 +30,9 @@ use crate::{
         state_machine::{image, window::DedupWindow},
         system_state::{Call, Reserved, SystemRequest, SystemState},
     },
-    node::NodeBuilder,
+    node::{Node, NodeBuilder},
     runtime::{entity_ref::EntityRef, system_commands},
+    services::workflow,
 };
 
 /// Reads the state with a closure that is queued like a command.
@@ -56,6 +57,30 @@ pub fn is_active<E: EventSourced>(entity: &EntityRef<E>) -> bool {
     entity.kind.find(&entity.id).is_some_and(|mailbox| mailbox.is_active())
 }
 
+/// Sets whether this thread replays workflows at every event, which exposes code that is not
+/// deterministic. Returns the previous setting.
+pub fn always_replay(is_on: bool) -> bool {
+    workflow::always_replay(is_on)
+}
+
+/// Returns whether a node has registered this kind as a workflow.
+#[must_use]
+pub fn is_workflow(node: &Node, kind: &str) -> bool {
+    let kind = node.inspect().shared.registry(kind);
+    kind.is_some_and(|kind| kind.rules.entity.shapes().iter().any(|it| it.history.is_some()))
+}
+
+/// Starts an entity that is not in memory. Must be called on the node that runs the entity.
+///
+/// # Errors
+///
+/// Fails like [`state_bytes`], and with [`AskError::UnknownCommand`] if the kind is not registered.
+pub async fn recover(node: &Node, id: &EntityId) -> Result<(), AskError> {
+    let kind = node.inspect().shared.registry(id.kind());
+    let kind = kind.ok_or_else(|| AskError::unknown_command(id.kind(), "recover"))?;
+    system_commands::inspect_system_state(&kind, id, |_| ()).await
+}
+
 /// Configures a node for inspection only: its entities do no background work.
 pub fn quiet(builder: NodeBuilder) -> NodeBuilder {
     builder.quiet()
@@ -63,13 +88,13 @@ pub fn quiet(builder: NodeBuilder) -> NodeBuilder {
 
 /// Stops a node from publishing its metrics every second, which would dominate a test that advances
 /// virtual time by weeks.
-pub fn mute_metrics(node: &crate::Node) {
+pub fn mute_metrics(node: &Node) {
     node.mute_metrics();
 }
 
 /// Stops a node from looking for idle entities and for steps of the wall clock for this long, so
 /// that a paused clock jumps straight to the next timer or reminder.
-pub fn pause_polling(node: &crate::Node, time: std::time::Duration) {
+pub fn pause_polling(node: &Node, time: std::time::Duration) {
     node.pause_polling(time);
 }
 

@@ -25,7 +25,7 @@ impl Place {
             Place::EventVariant => &["name", "version", "upcast", "oldest"],
             Place::EventStruct => &["name", "version", "upcast", "oldest", "retired"],
             Place::CommandStruct => {
-                &["reply", "reply_version", "name", "version", "upcast", "oldest"]
+                &["reply", "reply_version", "reply_upcast", "name", "version", "upcast", "oldest"]
             }
             Place::PayloadStruct => &[],
             Place::Field => &["rename", "since", "default"],
@@ -98,6 +98,7 @@ pub(crate) struct Attrs {
     pub(crate) retired: Vec<Retired>,
     pub(crate) reply: Option<Type>,
     pub(crate) reply_version: Option<LitInt>,
+    pub(crate) reply_upcast: Option<Vec<Old>>,
 }
 
 impl Attrs {
@@ -127,14 +128,8 @@ impl Attrs {
             "oldest" => once(&mut self.oldest, meta, |meta| number(meta.value()?)),
             "reply" => once(&mut self.reply, meta, |meta| meta.value()?.parse()),
             "reply_version" => once(&mut self.reply_version, meta, |meta| number(meta.value()?)),
-            "upcast" => once(&mut self.upcast, meta, |meta| {
-                let mut old = Vec::new();
-                parse_list(meta, "`1 = PlacedV1`", |input| {
-                    old.push(parse_old(input)?);
-                    Ok(())
-                })?;
-                Ok(old)
-            }),
+            "upcast" => once(&mut self.upcast, meta, parse_upcasts),
+            "reply_upcast" => once(&mut self.reply_upcast, meta, parse_upcasts),
             _ => {
                 self.retired.push(parse_retired(meta)?);
                 Ok(())
@@ -205,6 +200,15 @@ fn parse_list(
         }
     }
     Ok(())
+}
+
+fn parse_upcasts(meta: &ParseNestedMeta<'_>) -> Result<Vec<Old>> {
+    let mut old = Vec::new();
+    parse_list(meta, "`1 = PlacedV1`", |input| {
+        old.push(parse_old(input)?);
+        Ok(())
+    })?;
+    Ok(old)
 }
 
 fn parse_old(input: ParseStream<'_>) -> Result<Old> {

@@ -2,12 +2,12 @@
 
 use proc_macro2::{Span, TokenStream};
 use quote::{quote, quote_spanned};
-use syn::{Data, DeriveInput, Error, Result, spanned::Spanned};
+use syn::{Data, DeriveInput, Error, Result, Type, spanned::Spanned};
 
 use crate::{
-    attrs::{Attrs, Place, reject_generics},
+    attrs::{Attrs, Old, Place, reject_generics},
     fields::Fields,
-    history::{History, value},
+    history::{History, sort, value},
 };
 
 const PATHS: &[&str] = &["command"];
@@ -37,6 +37,8 @@ pub(crate) fn derive(input: &DeriveInput) -> Result<TokenStream> {
         );
         return Err(Error::new(input.ident.span(), text));
     };
+    let reply_upcasts = attrs.reply_upcast.map(|old| reply_upcasts(old, &reply, reply_version));
+    let reply_upcasts = reply_upcasts.transpose()?;
 
     let ident = &input.ident;
     let constructor = quote!(Self);
@@ -79,6 +81,8 @@ pub(crate) fn derive(input: &DeriveInput) -> Result<TokenStream> {
                 ::duractor::__private::Ok(())
             }
 
+            #reply_upcasts
+
             fn layouts() -> ::duractor::__private::Vec<::duractor::__private::Layout> {
                 ::duractor::__private::Vec::from([#(#layouts),*])
             }
@@ -118,24 +122,56 @@ fn reply_version(attrs: &Attrs, newest: u16) -> Result<u16> {
     }
 }
 
+/// Generates the function that lists the earlier reply types, each with its upcast chain.
+fn reply_upcasts(old: Vec<Old>, reply: &Type, current: u16) -> Result<TokenStream> {
+    let old = sort(old)?;
+    if let Some((_, literal, _)) = old.iter().find(|(version, ..)| *version >= current) {
+        let text = format!(
+            "the current reply version is {current}, and only older replies can be upcast; raise \
+             `version`, and set `reply_version` to the same number"
+        );
+        return Err(Error::new(literal.span(), text));
+    }
+    let chain: Vec<_> = old.iter().map(|(.., ty)| ty.clone()).chain([reply.clone()]).collect();
+    let upcasts = old.iter().enumerate().map(|(at, (version, _, ty))| {
+        let steps = convert(&chain[at..]);
+        quote! {
+            ::duractor::__private::ReplyUpcasts::add(__all, #version, |__value: #ty| {
+                #steps
+                __value
+            });
+        }
+    });
+    Ok(quote! {
+        fn reply_upcasts(__all: &mut impl ::duractor::__private::ReplyUpcasts<Self::Reply>) {
+            #(#upcasts)*
+        }
+    })
+}
+
+/// Generates statements that convert `__value` from each type of a chain to the next.
+fn convert(chain: &[Type]) -> TokenStream {
+    let steps = chain.windows(2).map(|step| {
+        let (from, to) = (&step[0], &step[1]);
+        let span = from.span().resolved_at(Span::call_site());
+        quote_spanned! {span=>
+            let __value = <#to as ::duractor::__private::From<#from>>::from(__value);
+        }
+    });
+    steps.collect()
+}
+
 /// Generates one match arm per old version, which decodes it and applies the upcast chain.
 fn decode_old(history: &History) -> impl Iterator<Item = TokenStream> {
     history.old.iter().enumerate().map(|(at, (version, payload))| {
-        let chain = history.chain(at);
-        let steps = chain.windows(2).map(|step| {
-            let (from, to) = (&step[0], &step[1]);
-            let span = from.span().resolved_at(Span::call_site());
-            quote_spanned! {span=>
-                let __command = <#to as ::duractor::__private::From<#from>>::from(__command);
-            }
-        });
+        let steps = convert(&history.chain(at));
         quote! {
             #version => {
-                let __command = <#payload as ::duractor::Payload>::decode(
+                let __value = <#payload as ::duractor::Payload>::decode(
                     __name, __version, __payload,
                 )?;
-                #(#steps)*
-                ::duractor::__private::Ok(__command)
+                #steps
+                ::duractor::__private::Ok(__value)
             }
         }
     })

@@ -114,8 +114,12 @@ fn first(
     let lowest = since.iter().map(|(since, _)| *since).min().unwrap_or(newest);
     let oldest = value(attrs.oldest.as_ref());
     let reply = value(attrs.reply_version.as_ref());
+    let replies = attrs.reply_upcast.iter().flatten().map(|old| value(Some(&old.version)));
+    let replies: Vec<_> = replies.collect();
     let has_more = |version: u16| {
-        since.iter().any(|(since, _)| *since == version) || (version == reply && version > lowest)
+        since.iter().any(|(since, _)| *since == version)
+            || (version == reply && (version > lowest || !replies.is_empty()))
+            || replies.contains(&version)
     };
     let has_type = |version: u16| old.iter().any(|(old, ..)| *old == version);
     let mut first = newest;
@@ -125,7 +129,8 @@ fn first(
     Ok(first)
 }
 
-fn sort(old: Vec<Old>) -> Result<Vec<(u16, LitInt, Type)>> {
+/// Sorts old versions, oldest first, and rejects duplicates.
+pub(crate) fn sort(old: Vec<Old>) -> Result<Vec<(u16, LitInt, Type)>> {
     let mut sorted: Vec<_> = old
         .into_iter()
         .map(|Old { version, payload }| (value(Some(&version)), version, payload))

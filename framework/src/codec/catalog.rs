@@ -77,6 +77,8 @@ pub(crate) struct Entry {
 pub(crate) enum Role {
     /// An event, command or reply.
     Payload,
+    /// An earlier type of a reply, which is upcast.
+    OldReply,
     /// A state that can be rebuilt from events.
     CachedState,
     /// The state of a kind that deletes its events.
@@ -85,12 +87,25 @@ pub(crate) enum Role {
     DurableState,
 }
 
+/// The description of a state that holds encoded replies, and decodes them in each recovery.
+#[derive(Debug, Clone, Copy)]
+pub struct ReplyHistory {
+    /// The command whose reply contains the entity's output, and so records its shape.
+    pub(crate) status: &'static str,
+    /// The command as whose reply the output is encoded.
+    pub(crate) output: &'static str,
+    /// The events at which the state forgets all earlier replies.
+    pub cleared_by: &'static [&'static str],
+}
+
 /// A shape of the running release.
 #[derive(Debug, Clone)]
 pub(crate) struct Declared {
     pub(crate) key: Key,
     pub(crate) shape: Shape,
     pub(crate) role: Role,
+    /// Set for a state that holds replies.
+    pub(crate) history: Option<ReplyHistory>,
 }
 
 impl Declared {
@@ -102,7 +117,10 @@ impl Declared {
     }
 
     pub(crate) fn renames(&self) -> Renames {
-        if self.role == Role::Payload { Renames::Rejected } else { Renames::IfUnambiguous }
+        match self.role {
+            Role::Payload | Role::OldReply => Renames::Rejected,
+            _ => Renames::IfUnambiguous,
+        }
     }
 
     pub(crate) fn entry(&self, generation: Generation) -> Entry {
@@ -171,6 +189,28 @@ impl Catalog {
         self.0.keys().filter(is_unknown).collect()
     }
 
+    /// Returns the recorded replies that a release cannot read, because it is the first to raise
+    /// their version and has no upcast. Each comes with the conflict that it is if it is stored.
+    pub(crate) fn dropped_replies(&self, declared: &[Declared]) -> Vec<(&Key, SchemaConflict)> {
+        let mut dropped = Vec::new();
+        for new in declared.iter().filter(|it| it.role == Role::Payload) {
+            let (Subject::Reply { name, .. }, None) = (&new.key.subject, self.newest(&new.key))
+            else {
+                continue;
+            };
+            let subject = Subject::Reply { name: name.clone(), version: 0 };
+            let first = Key { kind: new.key.kind.clone(), subject };
+            for (key, entries) in self.0.range::<Key, _>(&first..&new.key) {
+                if let (Subject::Reply { version, .. }, Some(old)) = (&key.subject, entries.last())
+                    && !declared.iter().any(|it| it.key == *key)
+                {
+                    dropped.push((key, SchemaConflict::dropped(new, *version, &old.shape)));
+                }
+            }
+        }
+        dropped
+    }
+
     pub(crate) fn judge(&self, declared: &Declared) -> Verdict {
         let history = self.history(&declared.key);
         let Some(newest) = history.last() else { return Verdict::Compatible };
@@ -210,6 +250,8 @@ struct Conflict {
     recorded: Shape,
     current: Shape,
     fingerprint: u64,
+    /// The version of the recorded shape, if that is an earlier one which has no upcast.
+    dropped: Option<u16>,
 }
 
 impl SchemaConflict {
@@ -221,7 +263,15 @@ impl SchemaConflict {
             recorded: recorded.clone(),
             current: declared.shape.clone(),
             fingerprint: declared.fingerprint(),
+            dropped: None,
         }))
+    }
+
+    fn dropped(declared: &Declared, version: u16, recorded: &Shape) -> Self {
+        let problem = format!("workflows store version {version}, which this release cannot read");
+        let mut conflict = Self::new(declared, recorded, Difference::new(problem, None));
+        conflict.0.dropped = Some(version);
+        conflict
     }
 
     /// Returns the entity kind that the type belongs to.
@@ -250,7 +300,16 @@ impl SchemaConflict {
     }
 
     fn remedy(&self) -> String {
-        let Conflict { key, role, .. } = &*self.0;
+        let Conflict { key, role, dropped, .. } = &*self.0;
+        let reply_upcast = |version| {
+            format!(
+                "add `reply_upcast({version} = Old)`, where `Old` is the reply type of version \
+                 {version} and converts with `From`"
+            )
+        };
+        if let Some(version) = dropped {
+            return reply_upcast(version);
+        }
         let next = |version: &u16| u32::from(*version) + 1;
         let upcast = |attribute, version| {
             format!(
@@ -272,10 +331,14 @@ impl SchemaConflict {
             ),
             Subject::Event { version, .. } => upcast("event", version),
             Subject::Command { version, .. } => upcast("command", version),
-            Subject::Reply { .. } | Subject::Kind => {
-                "raise the command's `version` and set `reply_version` to the same number"
-                    .to_owned()
+            Subject::Reply { version, .. } if *role == Role::OldReply => {
+                format!("give the type in `reply_upcast({version} = ..)` the recorded shape")
             }
+            Subject::Reply { version, .. } => format!(
+                "raise the command's `version`, set `reply_version` to the same number, and {}",
+                reply_upcast(version)
+            ),
+            Subject::Kind => "use another `KIND`".to_owned(),
         }
     }
 }
@@ -288,11 +351,11 @@ impl fmt::Display for SchemaConflict {
         writeln!(f, "  current:  {current}")?;
         let first = difference.hint.as_deref().unwrap_or("undo the change");
         writeln!(f, "  remedy:   {first}; or {}", self.remedy())?;
-        write!(
-            f,
-            "  If both shapes mean the same, see `accept_shape({:#018x})`.",
-            self.fingerprint()
-        )
+        let condition = match self.0.dropped {
+            Some(_) => "If no run needs those replies",
+            None => "If both shapes mean the same",
+        };
+        write!(f, "  {condition}, see `accept_shape({:#018x})`.", self.fingerprint())
     }
 }
 

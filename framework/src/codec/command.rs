@@ -39,6 +39,7 @@ use crate::codec::{
 /// | `name = "add"` | The stable name, 1 to 255 bytes. Defaults to the identifier. |
 /// | `version = 2` | The version of the fields. Defaults to 1. |
 /// | `reply_version = 2` | The version that introduced the current reply type. Defaults to 1. |
+/// | `reply_upcast(1 = SumV1)` | The reply type of an earlier `reply_version`. The next listed type, or the current one, must implement `From<SumV1>`. |
 /// | `upcast(1 = AddV1)` | The type that an older version is decoded as: a struct with `#[derive(Payload)]`. The next version, or the command itself, must implement `From<AddV1>`. |
 /// | `oldest = 2` | The oldest version that can still arrive, or that is still stored in a delivery or a reminder. Defaults to 1. |
 ///
@@ -66,11 +67,6 @@ use crate::codec::{
 /// change needs a new version. A node that receives an unknown version rejects the command with a
 /// typed error, and the command has no effect.
 ///
-/// Replies are stored too: with a request id, and when a sender wants the outcome of its delivery.
-/// If the reply type changes, raise `version` and set `reply_version` to the same number. Otherwise
-/// leave `reply_version` unchanged, so that a retry of a request from before the upgrade receives
-/// the original reply.
-///
 /// ```
 /// use duractor::{Command, Payload};
 ///
@@ -96,6 +92,50 @@ use crate::codec::{
 /// # assert_eq!(Add::decode(2, &[4]).unwrap().cents, 2);
 /// # assert_eq!(Add::decode(1, &[4]).unwrap().cents, 200);
 /// ```
+///
+/// # Changing a reply
+///
+/// Replies are stored too: with a request id, when a sender wants the outcome of its delivery, and
+/// in workflows. If the reply type changes, raise `version`, set `reply_version` to the same number,
+/// and name the former type in `reply_upcast`. Otherwise leave `reply_version` unchanged.
+///
+/// The former type needs only `Deserialize`, and is checked against the recorded
+/// [shape](crate::Shape). Rust allows no `From` between two `Result`s or `Option`s, so wrap such a
+/// type in a struct with one unnamed field, which has the same shape.
+///
+/// ```
+/// use duractor::Command;
+/// use serde::{Deserialize, Serialize};
+///
+/// #[derive(Command)]
+/// #[command(reply = Result<Receipt, String>)]
+/// #[command(version = 2, reply_version = 2, reply_upcast(1 = ChargedV1))]
+/// struct Charge {
+///     cents: u64,
+/// }
+///
+/// #[derive(Serialize, Deserialize)]
+/// struct Receipt {
+///     number: u64,
+///     url: Option<String>,
+/// }
+///
+/// /// Version 1 had only the number.
+/// #[derive(Deserialize)]
+/// struct ChargedV1(Result<u64, String>);
+///
+/// impl From<ChargedV1> for Result<Receipt, String> {
+///     fn from(old: ChargedV1) -> Self {
+///         old.0.map(|number| Receipt { number, url: None })
+///     }
+/// }
+/// ```
+///
+/// If a release raises `reply_version` without an upcast, a node refuses to start while a workflow
+/// holds such a reply, or has it as its output. In a cluster, it is enough that a run in the node's
+/// replicas once held one, because the other nodes can still store more.
+/// [`accept_shape`](crate::NodeBuilder::accept_shape) overrides this. Keep an upcast as long as such
+/// runs exist, because its removal is not detected.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a command",
     label = "add `#[derive(duractor::Command)]` and `#[command(reply = ...)]` to this struct"
@@ -145,6 +185,31 @@ pub trait Command: Sized + Send + 'static {
     fn layouts() -> Vec<Layout> {
         Vec::new()
     }
+
+    /// Lists the reply types of earlier reply versions.
+    #[doc(hidden)]
+    fn reply_upcasts(_: &mut impl ReplyUpcasts<Self::Reply>) {}
+}
+
+/// An operation on each earlier type of the reply `R`.
+#[doc(hidden)]
+pub trait ReplyUpcasts<R> {
+    fn add<Old: DeserializeOwned>(&mut self, version: u16, upcast: impl Fn(Old) -> R);
+}
+
+/// An encoded reply, and its value once a type for its version has been found.
+struct StoredReply<'a, R> {
+    version: u16,
+    input: Decoder<'a>,
+    reply: Option<Result<R, CodecError>>,
+}
+
+impl<R> ReplyUpcasts<R> for StoredReply<'_, R> {
+    fn add<Old: DeserializeOwned>(&mut self, version: u16, upcast: impl Fn(Old) -> R) {
+        if version == self.version {
+            self.reply = Some(self.input.field::<Old>("reply").map(upcast));
+        }
+    }
 }
 
 /// Encodes a reply, tagged with the command's name and [`REPLY_VERSION`](Command::REPLY_VERSION).
@@ -176,27 +241,31 @@ pub(crate) fn is_unpreserved_reply(command: &str, bytes: &[u8]) -> bool {
     })
 }
 
-/// Decodes a reply encoded by [`encode_reply`].
+/// Decodes a reply encoded by [`encode_reply`], and upcasts it if it has an earlier version.
 ///
 /// # Errors
 ///
 /// - [`CodecError::OtherReply`] if the reply belongs to another command or has a different reply
-///   type.
+///   type without an upcast.
 /// - [`CodecError::Malformed`] if the bytes cannot be decoded.
 pub fn decode_reply<C: Command>(bytes: &[u8]) -> Result<C::Reply, CodecError> {
     let mut input = Decoder::new(C::NAME, C::VERSION, bytes);
     let name: String = input.field("name")?;
     let version: u16 = input.field("version")?;
-    // Older stored replies are tagged with the command's version rather than the reply version.
-    let is_known = (C::REPLY_VERSION..=C::VERSION).contains(&version);
-    if name != C::NAME || !is_known {
+    let mut found = StoredReply { version, input: input.nested(), reply: None };
+    if name == C::NAME {
+        // Older stored replies are tagged with the command's version rather than the reply version.
+        match (C::REPLY_VERSION..=C::VERSION).contains(&version) {
+            true => found.reply = Some(found.input.field("reply")),
+            false => C::reply_upcasts(&mut found),
+        }
+    }
+    let Some(reply) = found.reply.transpose()? else {
         return Err(CodecError::OtherReply {
             expected: C::schema().to_string(),
             found: format!("{name:?} version {version}"),
         });
-    }
-    let mut input = input.nested();
-    let reply = input.field("reply")?;
-    input.finish()?;
+    };
+    found.input.finish()?;
     Ok(reply)
 }

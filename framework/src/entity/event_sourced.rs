@@ -7,7 +7,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use duractor_journal::{EntityId, Seq};
 
 use crate::{
-    codec::{Schema, declare::CommandLayout, event::Event},
+    codec::{Schema, catalog::ReplyHistory, declare::CommandLayout, event::Event},
     entity::{multi_site::stamp::EventOrigin, settings::EntitySettings},
 };
 
@@ -79,6 +79,10 @@ pub trait EventSourced: Sized + Send + Sync + 'static {
     /// Adapts an event from another site to its place in this site's stream. Only stores use this.
     #[doc(hidden)]
     const RENUMBER_EVENT: Option<Renumber> = None;
+
+    /// Describes the replies that the state holds. Only workflows use this.
+    #[doc(hidden)]
+    const REPLY_HISTORY: Option<ReplyHistory> = None;
 
     /// Returns the reason to quarantine an entity that has recovered this state. Only workflows use
     /// this.

@@ -6,7 +6,11 @@ use std::{collections::BTreeSet, fmt::Write as _};
 use serde::Serialize;
 
 use crate::{
-    codec::{CodecError, command::Command, event::Event},
+    codec::{
+        CodecError,
+        command::{Command, decode_reply},
+        event::Event,
+    },
     entity::event_sourced::EventSourced,
 };
 
@@ -118,7 +122,7 @@ pub fn golden_command<C: Command>(rows: &[(&C, u16, &str)]) {
 /// variants. This test catches changes that would silently decode as a different reply.
 ///
 /// Each row holds the reply, the command's [`REPLY_VERSION`](Command::REPLY_VERSION), and the bytes
-/// in hexadecimal.
+/// in hexadecimal. A row of an earlier version holds the reply that its bytes are upcast to.
 ///
 /// # Examples
 ///
@@ -249,12 +253,25 @@ fn check_command<C: Command>(command: &C, version: u16, row: &str) -> Result<(),
 
 fn check_reply<C: Command>(reply: &C::Reply, version: u16, hex: &str) -> Result<(), String> {
     let newest = C::REPLY_VERSION;
-    if version != newest {
-        return Err(format!(
-            "the current reply version is {newest}: replace this row with one for that version."
-        ));
-    }
     let found = state_hex(reply)?;
+    if version != newest {
+        let tag = state_hex(&(C::NAME, version))?;
+        return match decode_reply::<C>(&from_hex(&(tag + hex))?) {
+            Ok(upcast) if version < newest => match state_hex(&upcast)? {
+                upcast if upcast == found => Ok(()),
+                upcast => Err(format!(
+                    "the bytes decode to {upcast}, but the row expects {found}. Correct the upcast."
+                )),
+            },
+            Err(error @ CodecError::Malformed { .. }) if version < newest => {
+                Err(cannot_read(error))
+            }
+            _ => Err(format!(
+                "the current reply version is {newest}: replace this row with one for that \
+                 version, or list an earlier one in `reply_upcast`."
+            )),
+        };
+    }
     if found == hex {
         return Ok(());
     }
@@ -263,7 +280,8 @@ fn check_reply<C: Command>(reply: &C::Reply, version: u16, hex: &str) -> Result<
     }
     Err(format!(
         "it is now sent as \"{found}\", but was \"{hex}\". Undo the change, such as reordered \
-         fields or variants; or raise `version` and set `reply_version` to the same number. \
+         fields or variants; or raise `version` and set `reply_version` to the same number, and \
+         name the former type in `reply_upcast`. \
          {NOT_YET_RELEASED}"
     ))
 }

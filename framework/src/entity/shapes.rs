@@ -3,7 +3,7 @@
 use crate::{
     codec::{
         Shape,
-        catalog::{Declared, Role, Subject},
+        catalog::{Declared, ReplyHistory, Role, Subject},
         declare::{self, CommandLayout},
         event::Event,
         shape::layout::Layout,
@@ -22,7 +22,7 @@ pub(crate) fn of<E: EventSourced>(settings: &EntitySettings) -> Vec<Declared> {
         (false, false) => Role::CachedState,
     };
     let state = (settings.state_version, Shape::of::<E::State>(), state_role);
-    collect(E::KIND, &E::Event::layouts(), state, &E::Commands::layouts())
+    collect(E::KIND, &E::Event::layouts(), state, E::REPLY_HISTORY, &E::Commands::layouts())
 }
 
 /// Returns the shapes of a kind's events.
@@ -35,11 +35,13 @@ fn collect(
     kind: &str,
     events: &[Layout],
     (version, state, role): (u16, Shape, Role),
+    history: Option<ReplyHistory>,
     commands: &[CommandLayout],
 ) -> Vec<Declared> {
     let event_role = if role == Role::DurableState { role } else { Role::Payload };
     let mut all = declare::events(kind, events, event_role);
-    all.push(declare::declared(kind, Subject::State { version }, state, role));
+    let state = declare::declared(kind, Subject::State { version }, state, role);
+    all.push(Declared { history, ..state });
     all.extend(commands.iter().flat_map(|command| command.declare(kind)));
     all
 }

@@ -21,9 +21,10 @@ use super::{
     stores::Stores,
 };
 use crate::{
-    recorded::entities,
+    recorded::{STATE, entities},
     simulator::{
         env::{SimEnv, paused_runtime},
+        replaying::Replaying,
         watchdog::watch,
     },
 };
@@ -43,6 +44,7 @@ pub struct EntityTestKitBuilder<E: EventSourced> {
     given: Vec<Given>,
     off: DisabledChecks,
     recover_each_time: bool,
+    replays: bool,
     same: Option<StateEq<E::State>>,
 }
 
@@ -65,6 +67,7 @@ impl<E: EventSourced> EntityTestKitBuilder<E> {
             given: Vec::new(),
             off: DisabledChecks::default(),
             recover_each_time: false,
+            replays: true,
             same: None,
         }
     }
@@ -135,7 +138,8 @@ impl<E: EventSourced> EntityTestKitBuilder<E> {
     ///
     /// # Panics
     ///
-    /// Panics if the text contains no such entity or was not produced by `record`.
+    /// Panics if the text contains no such entity, lacks its first events or was not produced by
+    /// `record`.
     #[track_caller]
     pub fn given_recorded(mut self, text: &str) -> Self {
         let mut entities = entities(E::KIND, text);
@@ -145,6 +149,11 @@ impl<E: EventSourced> EntityTestKitBuilder<E> {
             Some(events)
         });
         match events {
+            Some(events) if events.iter().any(|event| &*event.name == STATE) => panic!(
+                "the first events of {}/{} were deleted; check it with `recorded::replay`",
+                E::KIND,
+                self.key
+            ),
             Some(events) => self.given.extend(events.into_iter().map(Given::Event)),
             None => panic!(
                 "{}/{} is not in the recording, which does not contain exactly one other entity \
@@ -204,6 +213,13 @@ impl<E: EventSourced> EntityTestKitBuilder<E> {
         Self { recover_each_time: true, ..self }
     }
 
+    /// Keeps the functions of workflows suspended between events, as a node does, instead of
+    /// replaying them at every event. This is faster for runs with thousands of steps, but hides
+    /// most nondeterminism.
+    pub fn cache_workflows(self) -> Self {
+        Self { replays: false, ..self }
+    }
+
     /// Makes [`Check::Snapshot`] also compare states with `==`, so that it sees fields omitted by
     /// `#[serde(skip)]`.
     pub fn compare_states(self) -> Self
@@ -231,9 +247,10 @@ impl<E: EventSourced> EntityTestKitBuilder<E> {
             Err(error) => panic!("failed to create the entity test kit's runtime: {error}"),
         };
         let _watched = watch("EntityTestKit");
-        let attempts = self.attempts.clone();
+        let (attempts, replays) = (self.attempts.clone(), self.replays);
+        let _replaying = Replaying::set(replays);
         match runtime.block_on(self.begin()) {
-            Ok(bench) => EntityTestKit::new_on(runtime, bench, attempts),
+            Ok(bench) => EntityTestKit::new_on(runtime, bench, attempts, replays),
             Err(failure) => panic!("{failure}"),
         }
     }

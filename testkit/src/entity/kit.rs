@@ -15,15 +15,20 @@ use super::{
     result::{CommandResult, StepResult},
     stores::Fail,
 };
-use crate::simulator::watchdog::watch;
+use crate::simulator::{replaying::Replaying, watchdog::watch};
 
 /// A test harness that runs one entity on its own node, with in-memory stores and a virtual clock.
 /// See the [module documentation](super) for a guide and examples.
 ///
 /// Every step panics if a [check](super::Check) fails, with a message that explains the fix.
+///
+/// A [workflow](duractor::workflow) is replayed from its start at every event, so that a function
+/// which is not deterministic is quarantined. See
+/// [`cache_workflows`](super::EntityTestKitBuilder::cache_workflows).
 pub struct EntityTestKit<E: EventSourced> {
     bench: Harness<E>,
     attempts: AttemptFaults,
+    replays: bool,
     // Must be dropped last, because the node's actors run on it.
     runtime: Runtime,
 }
@@ -32,6 +37,7 @@ pub struct EntityTestKit<E: EventSourced> {
 macro_rules! step {
     ($kit:ident, $step:expr) => {{
         let _watched = watch("EntityTestKit");
+        let _replaying = Replaying::set($kit.replays);
         match $kit.runtime.block_on($step) {
             Ok(result) => result,
             Err(failure) => panic!("{failure}"),
@@ -40,8 +46,13 @@ macro_rules! step {
 }
 
 impl<E: EventSourced> EntityTestKit<E> {
-    pub(super) fn new_on(runtime: Runtime, bench: Harness<E>, attempts: AttemptFaults) -> Self {
-        Self { bench, attempts, runtime }
+    pub(super) fn new_on(
+        runtime: Runtime,
+        bench: Harness<E>,
+        attempts: AttemptFaults,
+        replays: bool,
+    ) -> Self {
+        Self { bench, attempts, replays, runtime }
     }
 
     /// Runs a command, and waits until it has a reply or is stashed and all of its consequences
@@ -278,6 +289,7 @@ impl<E: EventSourced> EntityTestKit<E> {
     /// Runs async code on the kit's runtime and clock: `let node = kit.node().clone();`, then
     /// `kit.block_on(async { .. })`. Its effects on the entity are reported by the next step.
     pub fn block_on<T>(&self, code: impl Future<Output = T>) -> T {
+        let _replaying = Replaying::set(self.replays);
         self.runtime.block_on(code)
     }
 }

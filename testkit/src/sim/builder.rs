@@ -54,6 +54,7 @@ impl Sim {
             always: Vec::new(),
             without: BTreeSet::new(),
             ends_within: ENDS_WITHIN,
+            replays: true,
         };
         Self { setup, seeds: 0..100, threads: None }
     }
@@ -121,6 +122,15 @@ impl Sim {
     #[must_use]
     pub fn without(mut self, check: Check) -> Self {
         self.setup.without.insert(check);
+        self
+    }
+
+    /// Keeps the functions of workflows suspended between events, as a node does, instead of
+    /// replaying them at every event. This is faster for runs with thousands of steps, but hides
+    /// most nondeterminism.
+    #[must_use]
+    pub fn cache_workflows(mut self) -> Self {
+        self.setup.replays = false;
         self
     }
 

@@ -60,6 +60,10 @@
 //! more. Finally, each [`Check`] and each of the test's [`invariant`](Sim::invariant)s is checked.
 //! Invariants added with [`always`](Sim::always) are checked while the script runs.
 //!
+//! Workflows are replayed at every event, which exposes functions that are not deterministic. At the
+//! end, every run is recovered, and must not be quarantined unless the test
+//! [allows it](World::allow_quarantine).
+//!
 //! # When a seed fails
 //!
 //! The failure message contains the violation, the journal of the affected entity, a minimized set
@@ -87,6 +91,7 @@
 //! | `outside`, `mock` | external systems; faults of activities |
 //! | `skip`, `upgrade` | skipping idle time; rolling upgrades |
 //! | `settle`, `formed` | the final checks; the initial cluster state |
+//! | `workflows` | the final check that no workflow is quarantined |
 //! | `backup` | backups and restores |
 //! | `thread` | a thread per run, with seeded random numbers |
 //! | `run`, `seeds` | one run; many runs and failure reports |
@@ -117,6 +122,7 @@ mod sweep;
 mod thread;
 mod transaction;
 mod upgrade;
+mod workflows;
 mod world;
 
 pub use duractor_testkit_derive::sim_test;

@@ -12,11 +12,14 @@ pub(super) struct Notes {
     clock: Lock<u64>,
     /// The entities whose replies cannot be checked against their journals.
     pub(super) not_checked: Lock<BTreeSet<String>>,
+    /// The kinds and keys of the workflows that may be quarantined at the end.
+    pub(super) may_be_quarantined: Lock<BTreeSet<(&'static str, String)>>,
 }
 
 impl Notes {
     pub(super) fn new(rng: Rng) -> Self {
-        Self { rng: Lock::new(rng), clock: Lock::default(), not_checked: Lock::default() }
+        let (clock, not_checked, may_be_quarantined) = Default::default();
+        Self { rng: Lock::new(rng), clock, not_checked, may_be_quarantined }
     }
 
     /// Returns a strictly increasing logical time.

@@ -22,6 +22,7 @@ use super::{
 use crate::simulator::{
     env::paused_runtime,
     machines::{SavedMachines, Site},
+    replaying::Replaying,
     report::{Violation, watched},
     watchdog::{CHECK_INTERVAL, Watchdog, end},
 };
@@ -99,6 +100,7 @@ fn run_here(scenario: &Scenario<'_>, left: Option<&SavedMachines>, test: &Script
     let mut outcome = Outcome { seed: scenario.seed, ..Outcome::default() };
     begin_marks();
     note_seen(true);
+    let _replaying = Replaying::set(scenario.sim.setup.replays);
     let report = watched(|_| {
         let runtime = paused_runtime()?;
         runtime.block_on(run_scenario(scenario, left, test, &mut outcome));

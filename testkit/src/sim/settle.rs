@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{
     excerpt::untraced,
     subject::Subject,
+    workflows,
     world::{Check, Inner, Invariant, World},
 };
 use crate::simulator::{
@@ -94,6 +95,8 @@ pub(super) async fn check(inner: &Arc<Inner>) -> Result<u64, String> {
         return Err("the script returned during an upgrade; await `World::upgrade`".to_owned());
     }
     await_replicated(inner).await;
+    // A restart would lift the quarantine of a function that is not deterministic.
+    workflows::check(inner).await?;
     // Acknowledged data must survive a power loss of all nodes.
     if inner.notes.fork_rng().chance(0.5) {
         inner.machines().nodes.keys().for_each(|id| inner.stop(*id, Stop::Crashed));
@@ -105,7 +108,9 @@ pub(super) async fn check(inner: &Arc<Inner>) -> Result<u64, String> {
         if inner.recorder.is_violated() {
             return Ok(checked);
         }
-        checked += one(inner, subject.as_ref()).await?;
+        if !workflows::is_exempt(inner, subject.id()) {
+            checked += one(inner, subject.as_ref()).await?;
+        }
     }
     for (name, invariant) in &inner.setup.invariants {
         holds(inner, name, invariant).await?;

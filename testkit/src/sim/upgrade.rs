@@ -25,7 +25,8 @@ impl World {
     /// The run fails if the new version refuses to start, or cannot recover an entity that the test
     /// addressed. If the test addressed or [watched](super::SimEntity::watch) the entity with its new
     /// type, its state must also equal a replay of all its events. Replies are checked only for
-    /// commands sent after the upgrade, because the model is the newest handler.
+    /// commands sent after the upgrade, because the model is the newest handler. The run also fails
+    /// if the last version quarantines any workflow, for example because its steps are reordered.
     ///
     /// # Examples
     ///

@@ -670,6 +670,8 @@ pub(super) struct Setup {
     pub(super) without: BTreeSet<Check>,
     /// Virtual time limit of the script, and of each invariant.
     pub(super) ends_within: Duration,
+    /// Whether workflows are replayed at every event.
+    pub(super) replays: bool,
 }
 
 impl Setup {

@@ -25,7 +25,7 @@ impl DueTimes {
             times.extend(calls.items.iter().map(|call| call.due));
             from = calls.next;
         }
-        for entity in entities(&inspector).await? {
+        for entity in entities(&inspector, &kinds(node)).await? {
             // An entity whose work cannot be read does not run either.
             let info = inspector.entity(&entity).await.ok()?;
             let Some(work) = info.and_then(|info| info.work.ok()) else { continue };
@@ -46,13 +46,19 @@ impl DueTimes {
     }
 }
 
-async fn entities(inspector: &Inspector) -> Option<Vec<EntityId>> {
+/// Returns the application's kinds.
+pub(crate) fn kinds(node: &Node) -> Vec<String> {
+    node.inspect().local_kinds().into_iter().map(|info| info.kind).collect()
+}
+
+/// Lists the entities of these kinds in all tenants. Returns `None` if a read fails.
+pub(crate) async fn entities(inspector: &Inspector, kinds: &[String]) -> Option<Vec<EntityId>> {
     let tenants = inspector.tenants().await;
     tenants.gaps.is_empty().then_some(())?;
     let mut all = Vec::new();
     for tenant in tenants.items.iter().map(|it| &it.tenant) {
-        for kind in inspector.local_kinds() {
-            all.extend(of_kind(inspector, tenant, &kind.kind).await?);
+        for kind in kinds {
+            all.extend(of_kind(inspector, tenant, kind).await?);
         }
     }
     Some(all)

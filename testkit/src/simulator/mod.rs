@@ -11,6 +11,7 @@ pub(crate) mod machines;
 pub(crate) mod names;
 pub mod network;
 pub(crate) mod recorder;
+pub(crate) mod replaying;
 pub(crate) mod report;
 pub mod rng;
 pub(crate) mod splits;

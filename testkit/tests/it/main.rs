@@ -50,4 +50,5 @@ mod watch;
 #[path = "../../src/bin/sim/what.rs"]
 mod what;
 mod witness;
+mod workflow_releases;
 mod workflows;

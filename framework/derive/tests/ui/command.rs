@@ -23,4 +23,8 @@ struct NoUpcast;
 #[command(reply = u32, reply_version = 2)]
 struct ReplyOfNoVersion;
 
+#[derive(Command)]
+#[command(reply = u32, reply_upcast(1 = u8))]
+struct UpcastOfCurrentReply;
+
 fn main() {}

@@ -24,7 +24,7 @@ pub(crate) struct Difference {
 }
 
 impl Difference {
-    fn new(problem: String, hint: Option<String>) -> Self {
+    pub(crate) fn new(problem: String, hint: Option<String>) -> Self {
         Self { path: Vec::new(), problem, hint }
     }
 

@@ -27,6 +27,9 @@ impl NodeBuilder {
     /// Stored data is then read with the new shape, **unchecked**. Use this only if both shapes
     /// mean the same, or if no data was ever written with the recorded one. You can remove the call
     /// once a node has started with it.
+    ///
+    /// If the error is about a `reply_version` without an upcast, the node starts, and quarantines
+    /// the workflows that hold such replies.
     pub fn accept_shape(mut self, fingerprint: u64) -> Self {
         self.services.get_mut::<SchemaService>().accepted.insert(fingerprint);
         self

@@ -14,7 +14,7 @@ use super::store::{self, Read, SHARD};
 use crate::{
     codec::{
         CodecError,
-        catalog::{Catalog, Declared, Subject, Verdict},
+        catalog::{Catalog, Declared, Role, Subject, Verdict},
         command::Command,
         declare::CommandLayout,
     },
@@ -166,7 +166,7 @@ fn compare(catalog: &Catalog, kind: &str, command: &CommandLayout) -> Result<boo
         {
             continue;
         }
-        is_recorded &= catalog.newest(&own.key).is_some();
+        is_recorded &= own.role == Role::OldReply || catalog.newest(&own.key).is_some();
         agree(catalog, &own)
             .map_err(|reason| CodecError::Encode { name: command.name.to_owned(), reason })?;
     }

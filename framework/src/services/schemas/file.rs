@@ -2,7 +2,7 @@
 
 use std::{fmt, fs, io, path::PathBuf};
 
-use super::LEADER_KIND;
+use super::{LEADER_KIND, histories::history_of};
 use crate::{
     codec::{
         catalog::{Catalog, Declared, Entry, Role, SchemaConflict, Verdict, describe_all},
@@ -18,6 +18,10 @@ use crate::{
 /// Commit the file. A change that would stop a node from starting then fails in your tests, before
 /// it is deployed. To take back a shape that was never deployed, restore the file from version
 /// control.
+///
+/// The check also fails if a workflow's activity or output gets a new `reply_version` without a
+/// `reply_upcast`. It cannot tell which commands a workflow [asks](crate::workflow::Flow::ask); only
+/// a node detects that those replies are stored.
 ///
 /// # Examples
 ///
@@ -166,6 +170,12 @@ impl SchemaFile {
                     conflicts.push(conflict);
                 }
                 _ => changed.push(shape.entry(None)),
+            }
+        }
+        for (key, conflict) in catalog.dropped_replies(&self.shapes) {
+            let is_stored = history_of(&self.shapes, &key.kind).is_some();
+            if is_stored && !self.accepted.contains(&conflict.fingerprint()) {
+                conflicts.push(conflict);
             }
         }
         if !conflicts.is_empty() {

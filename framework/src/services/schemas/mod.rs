@@ -7,6 +7,7 @@
 pub(crate) mod client;
 pub(crate) mod copied;
 mod file;
+mod histories;
 mod multi_site;
 mod startup;
 pub(crate) mod store;

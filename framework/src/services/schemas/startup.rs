@@ -4,13 +4,14 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use duractor_journal::ShardId;
+use futures_util::future::join_all;
 use tokio::{
     sync::oneshot,
     time::{sleep, timeout},
 };
 
 use super::{
-    multi_site,
+    histories, multi_site,
     store::{self, Append, Read, SHARD},
     usage,
 };
@@ -29,6 +30,8 @@ use crate::{
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long each step waits on a node that needs no other.
 const LOCAL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a member waits for its replicas before it searches them for replies.
+const REPLICA_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delays between attempts to record shapes.
 const BACKOFF: Backoff = Backoff::from_millis(20, 5_000);
 
@@ -102,6 +105,7 @@ impl Recorder {
             unused: BTreeSet::new(),
             expected: catalog,
         };
+        recorder.check_dropped_replies(is_alone).await?;
         recorder.find_unused(is_alone).await;
         for entry in recorder.missing(&recorder.expected)? {
             recorder.expected.add(entry);
@@ -123,6 +127,28 @@ impl Recorder {
         &self.expected
     }
 
+    /// Refuses a release that raises the version of a reply and cannot read the one that workflows
+    /// hold. A version that is already recorded is accepted, because a node has started with it.
+    async fn check_dropped_replies(&self, is_alone: bool) -> Result<(), NodeError> {
+        let Release { shapes, accepted, .. } = &self.release;
+        let mut dropped = self.expected.dropped_replies(shapes);
+        dropped.retain(|(_, conflict)| !accepted.contains(&conflict.fingerprint()));
+        if dropped.is_empty() || shapes.iter().all(|shape| shape.history.is_none()) {
+            return Ok(());
+        }
+        // A replica that cannot catch up is searched as it is.
+        let patience = if is_alone { LOCAL_TIMEOUT } else { REPLICA_TIMEOUT };
+        let shards = (0..self.shared.journal.shards()).map(ShardId);
+        join_all(shards.map(|shard| timeout(patience, await_replica(&self.shared, shard)))).await;
+        let mut conflicts = Vec::new();
+        for (key, conflict) in dropped {
+            if histories::hold(&self.shared, shapes, key, is_alone).await {
+                conflicts.push(conflict);
+            }
+        }
+        if conflicts.is_empty() { Ok(()) } else { Err(NodeError::ChangedShapes { conflicts }) }
+    }
+
     /// Finds the incompatible changes that are harmless, because nothing needs the old shape.
     async fn find_unused(&mut self, is_alone: bool) {
         for shape in &self.release.shapes {
@@ -135,7 +161,10 @@ impl Recorder {
             for shard in usage::local_shards(&*self.shared.journal).filter(|_| is_alone) {
                 is_current &= catch_up(&self.shared, shard, LOCAL_TIMEOUT).await;
             }
-            if is_current && !usage::is_stored(&self.shared, &shape.key).await {
+            if is_current
+                && !usage::is_stored(&self.shared, &shape.key).await
+                && !histories::hold(&self.shared, &self.release.shapes, &shape.key, is_alone).await
+            {
                 let message = match shape.key.subject {
                     Subject::State { .. } => "its snapshots will be rebuilt from events",
                     _ => "no stored data has the old shape",
@@ -305,6 +334,15 @@ impl Recorder {
                 self.is_recorded = false;
             }
         }
+    }
+}
+
+/// Waits until this node has an up-to-date replica of a shard. A member that has just restarted
+/// has none until its groups have started.
+async fn await_replica(shared: &NodeContext, shard: ShardId) {
+    let mut retry = BACKOFF;
+    while !shared.journal.has_replica(shard) || shared.journal.barrier(shard).await.is_err() {
+        sleep(retry.advance()).await;
     }
 }
 

@@ -18,7 +18,7 @@ use crate::{
 /// The number of entities listed at a time.
 const PAGE: usize = 4096;
 /// The number of entities and events after which a search gives up.
-const MAX_SEARCHED: usize = 1_000_000;
+pub(super) const MAX_SEARCHED: usize = 1_000_000;
 
 /// Returns the shards of which this node has a replica.
 pub(super) fn local_shards(journal: &dyn Journal) -> impl Iterator<Item = ShardId> + Send + '_ {
