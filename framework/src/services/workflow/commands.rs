@@ -4,13 +4,14 @@ use std::marker::PhantomData;
 
 use bytes::Bytes;
 use duractor_journal::EntityId;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{definition::Workflow, record::StepResult};
 use crate::{
     Command,
     codec::{
         CodecError, Decoder,
+        command::ReplyUpcasts,
         shape::layout::{Fields, Layout, Style},
         unknown,
     },
@@ -112,6 +113,24 @@ impl<W: Workflow> Command for Status<W> {
     fn layouts() -> Vec<Layout> {
         let fields = Some(Fields(Style::Named, Vec::new()));
         vec![Layout { name: Self::NAME, versions: 1..=Self::VERSION, fields }]
+    }
+
+    fn reply_upcasts(all: &mut impl ReplyUpcasts<Self::Reply>) {
+        W::reply_upcasts(&mut InStatus(all));
+    }
+}
+
+/// An adapter that turns each upcast of an output into one of a status.
+struct InStatus<'a, U>(&'a mut U);
+
+impl<R, U: ReplyUpcasts<WorkflowStatus<R>>> ReplyUpcasts<R> for InStatus<'_, U> {
+    fn add<Old: DeserializeOwned>(&mut self, version: u16, upcast: impl Fn(Old) -> R) {
+        self.0.add(version, |status: WorkflowStatus<Old>| match status {
+            WorkflowStatus::NotStarted => WorkflowStatus::NotStarted,
+            WorkflowStatus::Running => WorkflowStatus::Running,
+            WorkflowStatus::Finished(output) => WorkflowStatus::Finished(upcast(output)),
+            WorkflowStatus::Terminated(reason) => WorkflowStatus::Terminated(reason),
+        });
     }
 }
 

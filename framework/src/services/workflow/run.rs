@@ -19,7 +19,10 @@ use super::{
     turn::Turn,
 };
 use crate::{
-    codec::command::{Command, decode_reply, encode_reply},
+    codec::{
+        catalog::ReplyHistory,
+        command::{Command, decode_reply, encode_reply},
+    },
     entity::{
         activity_result::Finished,
         context::Context,
@@ -47,6 +50,11 @@ impl<W: Workflow> EventSourced for Run<W> {
     type State = History;
     type Event = Record;
     type Commands = Self;
+    const REPLY_HISTORY: Option<ReplyHistory> = Some(ReplyHistory {
+        status: Status::<W>::NAME,
+        output: W::NAME,
+        cleared_by: &["finished", "terminated", "continued"],
+    });
 
     fn apply(history: &mut History, record: &Record) {
         history.apply(record);
