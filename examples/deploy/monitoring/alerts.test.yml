@@ -404,6 +404,40 @@ tests:
         eval_time: 20m
         exp_samples: []
 
+  - name: Quarantined runs, and activities that are stuck, down or only flaky
+    interval: 1m
+    input_series:
+      - series: 'up{job="duractor", instance="a"}'
+        values: 1+0x40
+      - series: 'duractor_workflows_quarantined{job="duractor", instance="a", kind="invoice"}'
+        values: 0 2+0x19 0+0x20
+      - series: 'duractor_workflows_quarantined{job="duractor", instance="a", kind="welcome"}'
+        values: 0+0x40
+      - series: 'duractor_activity_oldest_failing_seconds{job="duractor", instance="a", activity="Stuck"}'
+        values: 540+60x20 0+0x20
+      - series: 'duractor_activity_attempts_total{job="duractor", instance="a", activity="Down"}'
+        values: 0+10x40
+      - series: 'duractor_activity_failures_total{job="duractor", instance="a", activity="Down"}'
+        values: 0+10x20 200+0x20
+      - series: 'duractor_activity_attempts_total{job="duractor", instance="a", activity="Flaky"}'
+        values: 0+10x40
+      - series: 'duractor_activity_failures_total{job="duractor", instance="a", activity="Flaky"}'
+        values: 0+2x40
+    promql_expr_test:
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="DuractorWorkflowsQuarantined", kind="invoice"}', value: 1}
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="DuractorWorkflowsQuarantined", kind="invoice"}', value: 1}
+          - {labels: '{alertname="DuractorActivityFailing", activity="Stuck"}', value: 1}
+          - {labels: '{alertname="DuractorActivityFailing", activity="Down"}', value: 1}
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: []
+
   - name: An erasure that is overdue
     interval: 1m
     input_series:

@@ -215,6 +215,26 @@ groups:
           summary: "{{ $value }} entities are quarantined."
           runbook_url: docs/operating/runbooks.md#duractorentitiesquarantined
 
+      - alert: DuractorWorkflowsQuarantined
+        expr: sum by (job, kind) (duractor_workflows_quarantined) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} runs of the workflow {{ $labels.kind }} are quarantined."
+          runbook_url: docs/operating/runbooks.md#duractorworkflowsquarantined
+
+      # One call that is stuck among many that succeed, or most attempts failing.
+      - alert: DuractorActivityFailing
+        expr: >-
+          max by (job, activity) (duractor_activity_oldest_failing_seconds) > 600
+          or sum by (job, activity) (rate(duractor_activity_failures_total[5m]))
+            > 0.5 * sum by (job, activity) (rate(duractor_activity_attempts_total[5m]))
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Calls to the activity {{ $labels.activity }} keep failing."
+          runbook_url: docs/operating/runbooks.md#duractoractivityfailing
+
       - alert: DuractorDeliveriesAbandoned
         expr: sum by (job) (increase(duractor_deliveries_abandoned_total[15m])) > 0
         labels: {severity: warning}

@@ -2,11 +2,11 @@
 
 const PAGES = new Map(Object.entries({
   overview: overviewPage, top: topPage, machines: machinesPage, shards: shardsPage, entities: entitiesPage,
-  events: eventsPage, problems: problemsPage, projections: projectionsPage, tenants: tenantsPage,
-  backups: backupsPage, encryption: encryptionPage, audit: auditPage,
+  workflows: workflowsPage, events: eventsPage, problems: problemsPage, projections: projectionsPage,
+  tenants: tenantsPage, backups: backupsPage, encryption: encryptionPage, audit: auditPage,
 }));
 /** The pages of a user who is limited to a tenant. */
-const TENANT_PAGES = new Map(Object.entries({ entities: entitiesPage, tenants: tenantsPage }));
+const TENANT_PAGES = new Map(Object.entries({ entities: entitiesPage, workflows: workflowsPage, tenants: tenantsPage }));
 const HEALTH_TONES = { healthy: "good", degraded: "warn", unavailable: "bad" };
 const POLL_MS = 1000;
 

@@ -54,7 +54,9 @@ const sum = (items, value) => items.reduce((total, item) => total + value(item),
 function duration(ms) {
   if (ms == null) return "–";
   if (ms > 0 && ms < 1) return `${Math.round(ms * 1000)} µs`;
-  return ms < 1000 ? `${count(ms)} ms` : `${count(ms / 1000)} s`;
+  if (ms < 1000) return `${count(ms)} ms`;
+  const [size, unit] = [[86_400_000, "days"], [3_600_000, "h"], [60_000, "min"]].find(([it]) => ms >= 2 * it) ?? [1000, "s"];
+  return `${count(ms / size)} ${unit}`;
 }
 
 function bytes(n) {

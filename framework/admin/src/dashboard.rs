@@ -24,6 +24,7 @@ const SCRIPT: &str = concat!(
     include_str!("../dashboard/machines.js"),
     include_str!("../dashboard/shards.js"),
     include_str!("../dashboard/entities.js"),
+    include_str!("../dashboard/workflows.js"),
     include_str!("../dashboard/query.js"),
     include_str!("../dashboard/problems.js"),
     include_str!("../dashboard/projections.js"),

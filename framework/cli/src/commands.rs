@@ -32,9 +32,10 @@ use crate::{
         projections::ProjectionsCommand,
         query::Query,
         site::SiteCommand,
-        stuck::{CallsCommand, DeliveriesCommand, QuarantineCommand, WorkflowsCommand},
+        stuck::{CallsCommand, DeliveriesCommand, QuarantineCommand},
         tenants::TenantsCommand,
         work::WorkCommand,
+        workflows::WorkflowsCommand,
     },
 };
 
@@ -307,7 +308,7 @@ enum ApiCommand {
         #[command(subcommand)]
         command: Option<CallsCommand>,
     },
-    /// Restart or terminate a workflow
+    /// List, show, restart or terminate the runs of workflows
     Workflows {
         #[command(subcommand)]
         command: WorkflowsCommand,

@@ -26,6 +26,7 @@ mod stats;
 mod status;
 mod tenants;
 mod top;
+mod workflows;
 
 pub use activities::*;
 pub use audit::*;
@@ -50,3 +51,4 @@ pub use stats::*;
 pub use status::*;
 pub use tenants::*;
 pub use top::*;
+pub use workflows::*;

@@ -4,6 +4,7 @@
 
 mod access;
 mod audit;
+mod billing;
 mod bounds;
 mod cluster;
 mod entities;
@@ -20,3 +21,4 @@ mod status;
 mod support;
 mod tenants;
 mod tls;
+mod workflows;

@@ -24,7 +24,7 @@ async fn start() -> Served {
 fn is_tenant_aware(path: &str) -> bool {
     let path = path.trim_start_matches("/api/v1");
     ["/entities", "/query/", "/schemas/", "/tenants"].iter().any(|start| path.starts_with(start))
-        || ["/export", "/import", "/whoami", "/openapi.json"].contains(&path)
+        || ["/export", "/import", "/whoami", "/workflows", "/openapi.json"].contains(&path)
 }
 
 #[tokio::test]

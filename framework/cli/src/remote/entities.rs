@@ -191,16 +191,28 @@ impl Remote<'_> {
     }
 
     async fn entity_events(&self, range: Range, payloads: bool) -> Result {
-        let Range { entity, from, before, newest, size } = range;
-        let route = entity.route(&[if payloads { "events" } else { "timeline" }]);
+        let below = if payloads { "events" } else { "timeline" };
+        let previous = |page: &EntityEvents| page.previous;
+        self.show_range(range, below, previous, |out, it| show_events(out, it, payloads)).await
+    }
+
+    /// Prints a route below an entity that pages by sequence number, forwards or backwards.
+    pub(super) async fn show_range<T: Page>(
+        &self,
+        Range { entity, from, before, newest, size }: Range,
+        below: &str,
+        previous: fn(&T) -> Option<u64>,
+        show: impl Fn(&Output, &[T]),
+    ) -> Result {
+        let route = entity.route(&[below]);
         if before.is_none() && !newest {
             let paging = Paging { after: from.map(|seq| seq.to_string()), size };
-            return self.show_pages(route, paging, |out, it| show_events(out, it, payloads)).await;
+            return self.show_pages(route, paging, show).await;
         }
         let route = route.query("before", before).query("newest", newest.then_some(true));
-        self.show(route.query("limit", size.limit), |out, page: &EntityEvents| {
-            show_events(out, std::slice::from_ref(page), payloads);
-            page.previous.iter().for_each(|seq| out.note(format!("Older events: --before {seq}")));
+        self.show(route.query("limit", size.limit), |out, page: &T| {
+            show(out, std::slice::from_ref(page));
+            previous(page).iter().for_each(|seq| out.note(format!("Older events: --before {seq}")));
         })
         .await
     }

@@ -25,6 +25,7 @@ pub(crate) mod stuck;
 pub(crate) mod tenants;
 pub(crate) mod top;
 pub(crate) mod work;
+pub(crate) mod workflows;
 
 use clap::Args;
 use duractor_admin::api::{Done, PerNode, Problem, Reason};

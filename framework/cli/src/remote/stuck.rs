@@ -1,10 +1,9 @@
-//! Work that needs an operator: quarantined entities and workflows, abandoned deliveries and
-//! failing calls.
+//! Work that needs an operator: quarantined entities, abandoned deliveries and failing calls.
 
 use clap::Subcommand;
 use duractor_admin::api::{
-    AbandonedPage, CallChanged, CallPage, CallRequest, Done, QuarantinePage, Reason, Released,
-    Retries, RetryRequest,
+    AbandonedPage, CallChanged, CallPage, CallRequest, QuarantinePage, Released, Retries,
+    RetryRequest,
 };
 
 use super::{
@@ -77,24 +76,6 @@ pub(crate) enum CallsCommand {
     },
 }
 
-#[derive(Subcommand)]
-pub(crate) enum WorkflowsCommand {
-    /// Continue a quarantined workflow from the first step that does not match its code
-    Restart {
-        #[command(flatten)]
-        entity: Entity,
-        #[command(flatten)]
-        flags: Confirmed,
-    },
-    /// End a workflow without running its code
-    Terminate {
-        #[command(flatten)]
-        entity: Entity,
-        #[command(flatten)]
-        flags: Confirmed,
-    },
-}
-
 impl Page for CallPage {
     fn extent(&self) -> Extent<'_> {
         Extent { rows: self.calls.len(), next: self.next.clone(), skipped: &self.unreachable }
@@ -142,22 +123,6 @@ impl Remote<'_> {
         let request = CallRequest { reason: why.text(), number };
         let show = |out: &Output, it: &CallChanged| out.line(&it.message);
         self.change_and_show(entity.route(&["calls", change]), request, show).await
-    }
-
-    pub(crate) async fn workflows(&self, command: WorkflowsCommand) -> Result {
-        let (change, entity, flags, warning) = match command {
-            WorkflowsCommand::Restart { entity, flags } => {
-                let warning = "The workflow may repeat what its discarded steps have done.";
-                ("restart", entity, flags, warning)
-            }
-            WorkflowsCommand::Terminate { entity, flags } => {
-                ("terminate", entity, flags, "The workflow will not undo its steps.")
-            }
-        };
-        self.out.confirm(flags.yes, warning, "yes")?;
-        let request = Reason { reason: flags.why.text() };
-        let show = |out: &Output, it: &Done| out.line(&it.message);
-        self.change_and_show(entity.route(&["workflow", change]), request, show).await
     }
 
     pub(crate) async fn deliveries(&self, command: Option<DeliveriesCommand>) -> Result {

@@ -47,6 +47,8 @@ const COMMANDS: &[(&str, i32, &str)] = &[
     ("calls", 0, "No pending calls"),
     ("calls retry notes KEY 7", 5, "no pending call 7"),
     ("calls fail notes KEY 7 --yes", 5, "no pending call 7"),
+    ("workflows list", 0, "No runs"),
+    ("workflows show notes KEY", 5, "is not a workflow"),
     ("workflows restart notes nobody --yes", 5, "nothing is stored"),
     ("workflows terminate notes KEY --yes", 5, "is not a workflow"),
     ("work", 0, "0 (original)"),

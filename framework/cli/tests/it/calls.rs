@@ -1,4 +1,4 @@
-//! Listing, retrying and failing a call to an activity, and restarting and terminating a workflow.
+//! Listing, retrying and failing a call to an activity, and the commands for workflows.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use duractor::{
     workflow::{Flow, Run, Start, Workflow},
 };
 
-use crate::prelude::*;
+use crate::{billing, prelude::*};
 
 #[derive(Command)]
 #[command(reply = ())]
@@ -92,11 +92,35 @@ async fn operator_restarts_and_terminates_a_workflow() {
     let served = Served::start(dir, config, builder).await;
     served.node.entity::<Run<Broken>>("17").unwrap().ask(Start(Broken)).await.unwrap();
     until_says("not a step", async || served.run("quarantine").await).await;
+    served.run("workflows list --status quarantined").await.exits(0).says("not a step");
+    served.run("workflows show broken 17").await.exits(0).says("Status: quarantined");
     served.run("workflows restart broken 17").await.exits(2).says("--yes");
     served.run("workflows restart broken 17 --yes").await.says("is quarantined");
     served.run("workflows terminate broken 17 --yes --reason bug").await.exits(0);
     served.run("workflows restart broken 17 --yes").await.says("is not quarantined");
     served.run("entities state broken 17").await.says("bug");
     served.run("workflows terminate broken 18 --yes").await.exits(5).says("nothing is stored");
+    served.kill().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn operator_lists_and_shows_runs() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = config(&dir, &[]);
+    let builder = billing::register(Node::builder(&config.node.data_dir));
+    let served = Served::start(dir, config, builder).await;
+    billing::bill_and_cancel(&served.node.entity(KEY).unwrap(), PAYLOAD).await;
+    served.run("workflows list --status running").await.exits(0).says("No runs");
+    served.run("workflows list --status asleep").await.exits(2).says("quarantined");
+    served.run("workflows list --kind notes").await.exits(5).says("invoice, subscription");
+    let pages = served.run("workflows list --limit 1 --all --json").await.exits(0).json_lines();
+    assert_eq!(pages.iter().flat_map(|page| page["runs"].as_array().unwrap()).count(), 2);
+
+    let shown = served.run("workflows show subscription KEY --limit 3 --all").await.exits(0);
+    let shown = shown.says("Status: finished").says("call Charge").says("(3 attempts)");
+    let shown = shown.says(r#"result: {"gross":4800,"tax":800}"#);
+    shown.says(r"the bank of planted-payload\u{1b}[2J");
+    let newest = served.run("workflows show subscription KEY --newest --limit 4").await;
+    newest.exits(0).says(r#"result: {"Ok":1}"#).says("--before");
     served.kill().await;
 }

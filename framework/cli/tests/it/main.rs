@@ -4,6 +4,8 @@
 
 mod api;
 mod backup;
+#[path = "../../../admin/tests/it/billing.rs"]
+mod billing;
 mod calls;
 mod credentials;
 mod encryption;

@@ -56,6 +56,11 @@ names! {
         "Approximate number of due calls that wait for the concurrency limit.";
     ACTIVITY_FAILING_AGE = "duractor_activity_oldest_failing_seconds":
         "Approximate age of the oldest call that is being retried.";
+    WORKFLOWS_STARTED = "duractor_workflows_started_total": "Runs of a workflow that started.";
+    WORKFLOWS_CONTINUED = "duractor_workflows_continued_total": "Times that a run continued as new.";
+    WORKFLOWS_FINISHED = "duractor_workflows_finished_total": "Runs whose function returned.";
+    WORKFLOWS_TERMINATED = "duractor_workflows_terminated_total": "Runs that an operator ended.";
+    WORKFLOWS_QUARANTINED = "duractor_workflows_quarantined": "Runs that are quarantined.";
     DELETIONS = "duractor_entities_deleted_total": "Entities that were deleted.";
     RECLAIMED = "duractor_shards_reclaimed_total":
         "Times that the node removed the data of a shard that had moved away.";

@@ -12,11 +12,11 @@ const MAX_TEXT_BYTES: usize = 1024;
 /// every node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cursor {
-    pub(super) shard: ShardId,
+    pub(crate) shard: ShardId,
     /// The last entity visited.
-    pub(super) entity: Option<EntityId>,
+    pub(crate) entity: Option<EntityId>,
     /// The first of that entity's items that has not been returned, if any.
-    pub(super) item: Option<u64>,
+    pub(crate) item: Option<u64>,
 }
 
 /// The error for text that is not a [`Cursor`].
@@ -27,7 +27,7 @@ pub struct InvalidCursor;
 
 impl Cursor {
     /// Returns the start of the shard after this one, if there is one.
-    pub(super) fn after_shard(shard: ShardId, map: &ShardMap) -> Option<Self> {
+    pub(crate) fn after_shard(shard: ShardId, map: &ShardMap) -> Option<Self> {
         Some(Self { shard: map.next(shard)?, ..Self::default() })
     }
 

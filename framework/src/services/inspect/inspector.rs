@@ -17,7 +17,7 @@ use super::{
     wire::{EventHeader, InspectShard, Query, Reply, StoredEvents, StoredState},
 };
 use crate::{
-    codec::json::Json,
+    codec::{command::Command, json::Json},
     entity::{
         error::AskError,
         system_state::{activities::ACTIVITY_LEVEL, is_reserved, retry::Retry},
@@ -279,7 +279,7 @@ impl Inspector {
         self.ask(self.shard_of(entity), query).await?.parse()
     }
 
-    async fn page(
+    pub(crate) async fn page(
         &self,
         entity: &EntityId,
         (range, limit): (EventRange, usize),
@@ -354,17 +354,28 @@ impl Inspector {
         if matches!(query, Query::Calls { .. } | Query::ChangeCall { .. }) {
             self.shared.check_level(ACTIVITY_LEVEL)?;
         }
+        self.send(shard, &InspectShard { query: Json(query) }).await
+    }
+
+    /// Sends another service's read to the owner of a shard.
+    pub(crate) async fn read_command<C: Command>(
+        &self,
+        shard: ShardId,
+        command: &C,
+    ) -> Result<C::Reply, AskError> {
+        self.send(shard, command).await.map_err(|error| failed_read(shard, error))
+    }
+
+    async fn send<C: Command>(&self, shard: ShardId, command: &C) -> Result<C::Reply, AskError> {
         let index = shard_address(&Tenant::DEFAULT, shard, &self.shared.map.get())?;
-        let query = Json(query);
-        dispatch::ask(&self.shared, &index, &InspectShard { query }, (true, deadline(TIMEOUT)))
-            .await
+        dispatch::ask(&self.shared, &index, command, (true, deadline(TIMEOUT))).await
     }
 
     pub(super) fn shards(&self) -> u16 {
         self.shared.journal.shards()
     }
 
-    pub(super) fn shard_of(&self, entity: &EntityId) -> ShardId {
+    pub(crate) fn shard_of(&self, entity: &EntityId) -> ShardId {
         self.shared.map.of(entity)
     }
 }

@@ -109,8 +109,20 @@ impl Inspector {
 
     async fn scan<T: DeserializeOwned>(
         &self,
-        (from, limit): (Cursor, usize),
+        start: (Cursor, usize),
         query: fn(Cursor, usize) -> Query,
+    ) -> Scanned<T> {
+        let step = |from: Cursor, limit| async move {
+            self.read(from.shard, query(from, limit)).await?.parse()
+        };
+        self.scan_with(start, step).await
+    }
+
+    /// Scans one shard after another. `step` gets a position and the number of items still wanted.
+    pub(crate) async fn scan_with<T, F: Future<Output = Result<Scanned<T>, AskError>>>(
+        &self,
+        (from, limit): (Cursor, usize),
+        step: impl Fn(Cursor, usize) -> F,
     ) -> Scanned<T> {
         let end = deadline(SCAN_TIME);
         let next = (from.shard.0 < self.shards()).then_some(from);
@@ -121,8 +133,7 @@ impl Inspector {
             && let Some(from) = all.next.take()
         {
             let shard = from.shard;
-            let step = self.read(shard, query(from, limit - all.items.len())).await;
-            let step = step.and_then(|reply| reply.parse::<Scanned<T>>());
+            let step = step(from, limit - all.items.len()).await;
             let step = step.unwrap_or_else(|error| Scanned {
                 items: Vec::new(),
                 next: Cursor::after_shard(shard, &self.shared.map.get()),

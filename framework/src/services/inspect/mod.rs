@@ -16,8 +16,6 @@ mod stored;
 mod tenants;
 mod wire;
 
-pub(crate) use self::delete::append_to_quarantined;
-pub(crate) use self::stored::{snapshot as newest_snapshot, system_state};
 pub use self::{
     cursor::{Cursor, InvalidCursor},
     inspector::Inspector,
@@ -28,6 +26,12 @@ pub use self::{
     },
     redaction::redact,
     search::{FoundEvent, Search, SearchPage},
+};
+pub(crate) use self::{
+    delete::append_to_quarantined,
+    owner::quarantined as quarantined_here,
+    scan::{Visit, step as scan_step},
+    stored::{snapshot as newest_snapshot, system_state},
 };
 pub use crate::{
     entity::system_state::retry::{Retry, RetryRisk},

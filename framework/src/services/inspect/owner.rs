@@ -133,7 +133,7 @@ fn me(shared: &NodeContext) -> Option<Member> {
 }
 
 /// Lists the `wanted` entities that this node has quarantined, in order.
-pub(super) fn quarantined(
+pub(crate) fn quarantined(
     shared: &NodeContext,
     mut wanted: impl FnMut(&EntityId) -> bool,
 ) -> Vec<Quarantine> {

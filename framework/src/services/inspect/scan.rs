@@ -25,14 +25,14 @@ const CONCURRENCY: usize = 8;
 pub(super) const MAX_GAPS: usize = 100;
 
 /// Reads an entity's items, each with a number that orders them.
-pub(super) type Visit<'a, T> = BoxFuture<'a, Result<Vec<(u64, T)>, String>>;
+pub(crate) type Visit<'a, T> = BoxFuture<'a, Result<Vec<(u64, T)>, String>>;
 
 /// Visits the `wanted` entities after `from` until it has `limit` items, the time is up, or the
 /// shard ends.
-pub(super) async fn step<'a, T: Send + 'a>(
+pub(crate) async fn step<'a, T: Send + 'a>(
     journal: &dyn Journal,
     (from, limit): (Cursor, usize),
-    wanted: fn(&EntityId) -> bool,
+    wanted: impl Fn(&EntityId) -> bool + Sync,
     visit: impl Fn(EntityId) -> Visit<'a, T> + Sync,
 ) -> Result<Scanned<T>, AskError> {
     let shard = from.shard;
@@ -46,7 +46,7 @@ pub(super) async fn step<'a, T: Send + 'a>(
         let batch = batch.map_err(AskError::journal)?;
         let last = batch.last().filter(|_| batch.len() == BATCH).cloned();
         let mut visits = Vec::new();
-        for entity in unfinished.take().into_iter().chain(batch).filter(wanted) {
+        for entity in unfinished.take().into_iter().chain(batch).filter(&wanted) {
             let read = visit(entity.clone());
             visits.push(async move { (entity, timeout(ENTITY_TIMEOUT, read).await) }.boxed());
         }

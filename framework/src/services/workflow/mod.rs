@@ -10,20 +10,25 @@
 mod command_set;
 mod commands;
 mod definition;
+mod entry;
 mod execution;
 mod flow;
 mod history;
 mod isolation;
 mod ledger;
+mod metrics;
+mod narration;
 mod operator;
 mod record;
 mod replay;
 mod requests;
 mod result;
 mod run;
+mod runs;
 mod step;
 mod steps;
 mod suspended;
+mod timeline;
 mod turn;
 mod waits;
 
@@ -37,10 +42,13 @@ pub(crate) use self::{
 pub use self::{
     commands::{Cancel, Signal, Start, Status, WorkflowStatus},
     definition::{CommandList, Progress, Workflow},
+    entry::{Entry, EntryKind, StepOutcome},
     flow::Flow,
     operator::WorkflowChange,
     record::StepError,
     result::WorkflowError,
     run::Run,
+    runs::{RunFilter, RunInfo, RunStatus},
     step::Step,
+    timeline::Timeline,
 };

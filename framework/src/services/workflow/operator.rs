@@ -7,7 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     commands::{Resume, Terminate},
+    metrics,
     record::Record,
+    runs,
 };
 use crate::{
     Command,
@@ -75,6 +77,9 @@ impl Service for WorkflowService {
 
     fn declare(&self, node: &mut Declarations) {
         node.command(ClientAccess::Denied, RateLimit::Counted, change);
+        node.command(ClientAccess::Denied, RateLimit::Counted, runs::list);
+        node.command(ClientAccess::Denied, RateLimit::Counted, runs::describe);
+        metrics::declare(node);
     }
 }
 
@@ -99,6 +104,7 @@ async fn change(inbound: Inbound<Change>) -> Result<bool, AskError> {
         return done;
     }
     append_to_quarantined(&shared, shard, &entity, &record).await?;
+    metrics::count(&shared, entity.kind(), &record);
     kind.release(&entity);
     dispatch::ask(&shared, &entity, &Resume, tries).await?;
     // After another fault, this recovers the entity and finds it quarantined.

@@ -17,10 +17,11 @@ use duractor::{
     DurableState, EntityId, Replace, Seq,
     activity::{ActivityError, ActivityFailure, ActivitySettings, Attempt, Finished},
     config::Config,
+    inspect::{Cursor, EventRange},
     prelude::*,
     workflow::{
-        Cancel, Flow, Run, Signal, Start, Status, StepError, Workflow, WorkflowChange,
-        WorkflowStatus,
+        Cancel, Flow, Run, RunFilter, RunStatus, Signal, Start, Status, StepError, Workflow,
+        WorkflowChange, WorkflowStatus,
     },
 };
 use serde::{Deserialize, Serialize};
@@ -369,6 +370,34 @@ async fn released_work_finishes_from_events_with_the_same_keys() {
 async fn released_work_finishes_from_snapshots_with_the_same_keys() {
     IS_COMPACT.set(true);
     check("snapshots").await;
+}
+
+#[tokio::test]
+async fn released_runs_are_listed_and_shown() {
+    let root = tempfile::tempdir().unwrap();
+    archive::unpack(include_bytes!("8e684baf-work.bin"), root.path());
+    for name in ["events", "snapshots"] {
+        IS_COMPACT.set(name == "snapshots");
+        let service = Service::start(&root.path().join(name), Mode::Read).await;
+        let (inspector, filter) = (service.node.inspect(), RunFilter::default());
+        let (mut runs, mut next) = (Vec::new(), Some(Cursor::default()));
+        while let Some(from) = next {
+            let page = inspector.workflows(&filter, from, 100).await.unwrap();
+            assert_eq!(page.gaps, []);
+            runs.extend(page.items);
+            next = page.next;
+        }
+        assert_eq!(runs.len(), RUNS.len() + 3, "{name}");
+        let run = |key| runs.iter().find(|run| run.entity.key() == key).unwrap();
+        let statuses = ["awaiting-signal", TERMINATED, NOT_STARTED].map(|key| run(key).status);
+        assert_eq!(statuses, [RunStatus::Running, RunStatus::Terminated, RunStatus::NotStarted]);
+        let range = EventRange::From(Seq(1));
+        let timeline = inspector.workflow_timeline(&run(TERMINATED).entity, range, 100, true).await;
+        let entries = timeline.unwrap().unwrap().entries;
+        let call = entries.iter().find(|entry| entry.name.is_some());
+        assert_eq!(call.is_some_and(|call| call.input.is_some()), name == "events", "{entries:?}");
+        service.stop().await;
+    }
 }
 
 /// Writes the fixture's two directories.

@@ -5,8 +5,10 @@
 use std::os::unix::fs::MetadataExt;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
+use duractor::config::Loader;
+use duractor_admin::Admin;
 
-use super::{Cluster, PATIENCE, TOKEN, request, until};
+use super::{Cluster, PATIENCE, TOKEN, billing, request, until};
 use crate::prelude::*;
 
 const MARKUP: &str = "<img src=x onerror=window.injected=1>";
@@ -244,8 +246,43 @@ async fn operator_watches_inspects_and_drains() {
     browser.shows("needs the payloads permission").await;
     assert_eq!(browser.evaluate("document.body.innerText.includes('customer')").await, false);
 
+    check_workflows(&browser, users.path()).await;
+
     // Only the 401 responses above may have been logged.
     let log = browser.command("se/log", json!({ "type": "browser" })).await;
     let errors = log.as_array().unwrap().iter().filter(|entry| entry["source"] != "network");
     assert_eq!(errors.collect::<Vec<_>>(), Vec::<&Value>::new());
+}
+
+/// Visits the runs of a node in this process, because the service has no workflow.
+async fn check_workflows(browser: &Browser, users: &Path) {
+    let dir = tempfile::tempdir().unwrap();
+    let config = Loader::new()
+        .set("node.data_dir", dir.path().display().to_string())
+        .set("admin.listen", "127.0.0.1:0")
+        .set("admin.token", TOKEN)
+        .set("admin.users_file", users.display().to_string());
+    let admin = Admin::new(config.load().unwrap()).unwrap();
+    let address = admin.listen().await.unwrap().unwrap();
+    let node = billing::register(Node::builder(dir.path())).start().await.unwrap();
+    admin.attach(&node);
+    billing::bill_and_cancel(&node.entity("ada").unwrap(), MARKUP).await;
+    for (token, text) in [
+        (TOKEN, format!("the bank of {MARKUP} is busy")),
+        ("viewer-token", "needs the payloads permission".to_owned()),
+    ] {
+        browser.command("url", json!({ "url": "about:blank" })).await;
+        browser.command("url", json!({ "url": format!("http://{address}/#token={token}") })).await;
+        browser.touch("nav [href='#workflows']", None).await;
+        browser.shows("invoice/ada-1").await;
+        browser.touch("[aria-label='All kinds'] [value=subscription]", None).await;
+        browser.until("document.querySelectorAll('td a').length == 1").await;
+        browser.touch("td a", None).await;
+        browser.shows(&text).await;
+        browser.shows("3 attempts").await;
+        let found = "[document.body.innerText.includes('gross'), document.images.length]";
+        assert_eq!(browser.evaluate(found).await, json!([token == TOKEN, 0]));
+        browser.screenshot(if token == TOKEN { "workflow" } else { "workflow-withheld" }).await;
+    }
+    node.shutdown().await;
 }

@@ -1,6 +1,8 @@
 //! Tests that need another program, such as Prometheus or Chromium. They are ignored by default.
 //! `.ci/servers` installs the programs and runs them, and they fail if a program is missing.
 
+#[path = "../../../../../framework/admin/tests/it/billing.rs"]
+mod billing;
 mod dashboard;
 mod gateway;
 mod journal;

@@ -131,6 +131,8 @@ async fn killing_two_of_three_nodes_fires_the_alerts() {
     let words = rules.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     // Only a pair with a witness has this metric, and its drill checks it.
     let words = words.filter(|word| *word != "duractor_witness_reachable");
+    // This service has no workflow. The tests of `duractor-admin` check the metric.
+    let words = words.filter(|word| *word != "duractor_workflows_quarantined");
     for metric in words.filter(|word| word.starts_with("duractor_")) {
         prometheus.expect(metric).await;
     }

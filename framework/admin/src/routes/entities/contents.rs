@@ -71,9 +71,9 @@ async fn entity_state(
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
-struct EventParams {
+pub(super) struct EventParams {
     /// Overrides the key in the path. HTTP clients remove the keys `.` and `..` from paths.
-    key: Option<String>,
+    pub(super) key: Option<String>,
     /// Returns the oldest events from this sequence number onwards. Defaults to 1.
     from: Option<u64>,
     /// Returns the newest events before this sequence number instead.
@@ -82,11 +82,11 @@ struct EventParams {
     newest: Option<bool>,
     /// The maximum number of events. Defaults to 100.
     #[param(minimum = 1)]
-    limit: Option<usize>,
+    pub(super) limit: Option<usize>,
 }
 
 impl EventParams {
-    fn range(&self) -> Result<EventRange, ApiError> {
+    pub(super) fn range(&self) -> Result<EventRange, ApiError> {
         match (self.from, self.before, self.newest == Some(true)) {
             (from, None, false) => Ok(EventRange::From(Seq(from.unwrap_or(1)))),
             (None, Some(before), false) => Ok(EventRange::Before(Seq(before))),
