@@ -1,7 +1,7 @@
 // The runs of workflows, and one run's timeline.
 
 const RUN_TONES = { running: "accent", finished: "good", terminated: "warn", quarantined: "bad", "not-started": "" };
-const OUTCOME_TONES = { pending: "accent", completed: "good", failed: "bad", discarded: "warn" };
+const STEP_TONES = { pending: "accent", completed: "good", failed: "bad", discarded: "warn" };
 const ENTRY_TONES = {
   started: "accent", continued: "accent", signal: "second", finished: "good", cancelled: "warn",
   "call-cancelled": "warn", "child-cancelled": "warn", restarted: "warn", terminated: "bad", stalled: "bad",
@@ -31,24 +31,27 @@ function runList(page, { after, ...filter }) {
     table(["Run", "Status", "Updated", "Reason"], rows, ifComplete(page, `None found${page.next == null ? "" : " so far"}.`)))];
 }
 
-function timelineEntry(it) {
+function timelineEntry(it, at, all) {
   const isEmpty = (value) => value == null || (typeof value === "object" && !Object.keys(value).length);
   const value = (label, shown) => !isEmpty(shown) && h("div", null, h("span.muted", null, label), json(shown));
-  const tone = it.outcome ? OUTCOME_TONES[it.outcome] : ENTRY_TONES[it.event];
+  const tone = it.outcome ? STEP_TONES[it.outcome] : ENTRY_TONES[it.event];
   return h(`li.${tone ?? ""}`, null,
     h("div.row", null,
-      h("b", null, it.event[0].toUpperCase() + it.event.slice(1).replace("-", " ")),
+      h("b", null, it.event[0].toUpperCase() + it.event.slice(1).replace("-", " "), it.event === "continued" && " as new"),
       it.name && h("code", null, it.name),
       it.entity && (it.event === "command" ? entityLink : runLink)(it.entity),
       it.due_ms != null && h("span.muted", null, `for ${duration(Math.max(0, Number(it.due_ms) - it.at_ms))}, until `, time(it.due_ms)),
       it.outcome && pill(tone ?? "", it.outcome),
       it.duration_ms != null && h("span.muted", null, `after ${duration(it.duration_ms)}`),
       it.failures.length > 0 && pill("warn", plural(it.attempts, "attempt")),
-      h("span.end.muted", null, it.step != null && `step ${it.step} · `, time(it.at_ms))),
-    it.failures.map(({ at_ms, error }) => h("div.attempt", null, `Attempt failed after ${duration(Math.max(0, at_ms - it.at_ms))}: `, h("code", null, error))),
-    it.message && notice(it.outcome === "failed" ? "bad" : "warn", it.message),
+      h("span.end.muted", null, it.step != null && `step ${it.step}`),
+      h("span.gap.muted", { title: "Since the previous entry" }, it.at_ms > all[at - 1]?.at_ms && `+${duration(it.at_ms - all[at - 1].at_ms)}`),
+      time(it.at_ms)),
     !(isEmpty(it.input) && isEmpty(it.result)) && h("div.values", null,
-      value("Input", it.input), value(it.event === "progress" ? "Value" : "Result", it.result)));
+      value("Input", it.input), value(it.event === "progress" ? "Value" : "Result", it.result)),
+    it.failures.map(({ at_ms, error }) => h("div.failure.warn", null,
+      `Attempt failed after ${duration(Math.max(0, at_ms - it.at_ms))}: `, h("code", null, error))),
+    it.message && h(`div.failure.${it.outcome === "failed" ? "bad" : "warn"}`, null, h("code", null, it.message)));
 }
 
 function runTimeline({ run, payloads, entries, deleted_to, next, previous }, { tenant, kind, key }) {
