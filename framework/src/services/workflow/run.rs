@@ -11,6 +11,7 @@ use super::{
     },
     definition::Workflow,
     history::History,
+    metrics::count_on_commit,
     record::{Action, MAX_VALUE_BYTES, Record, StepError},
     replay::Code,
     requests::{answer, termination},
@@ -85,8 +86,8 @@ impl<W: Workflow> EventSourced for Run<W> {
 
 impl<W: Workflow> Run<W> {
     fn effect<R>(records: Vec<Record>, requests: Vec<SystemRequest>, reply: R) -> Effect<Self, R> {
-        let events = Events::many(records);
-        let effect = ErasedEffect { events, requests, ..ErasedEffect::default() };
+        let (after, events) = (count_on_commit(&records), Events::many(records));
+        let effect = ErasedEffect { events, requests, after, ..ErasedEffect::default() };
         Effect { effect, reply: ReplySource::Ready(reply) }
     }
 

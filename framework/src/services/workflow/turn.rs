@@ -10,6 +10,7 @@ use super::{
     commands::{Adopt, Answered, CancelChild},
     execution::End,
     history::{self, History},
+    metrics::count_on_commit,
     record::{Action, REFUSED, Record, Recorded, StepError, StepResult},
     replay::{Code, Replay},
     requests::{self, cancel_call, deliver},
@@ -281,7 +282,7 @@ impl<'a> Turn<'a> {
             suspended::suspend(replay, history, records.clone());
         }
         requests.extend(cancellations);
-        let events = Events::many(records);
-        ErasedEffect { events, requests, passivate: is_faulty, ..ErasedEffect::default() }
+        let (after, events) = (count_on_commit(&records), Events::many(records));
+        ErasedEffect { events, requests, after, passivate: is_faulty, ..ErasedEffect::default() }
     }
 }
