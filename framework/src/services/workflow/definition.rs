@@ -25,6 +25,9 @@ use crate::{
 /// of `join` and `select`. A run whose function does otherwise, uses Tokio's timers, spawns a task or
 /// panics is quarantined.
 ///
+/// `select!` starts its async blocks in random order. If two of them begin with an equal step or the
+/// same signal in a shared helper function, add `biased;`, because nothing else tells them apart.
+///
 /// # Examples
 ///
 /// ```
@@ -108,12 +111,16 @@ impl Flow {
     /// The new function has the signals that this one has not taken, its cancellation, its parent
     /// and its progress. Compensations are dropped. Unfinished calls, commands and children
     /// continue, but their results are dropped.
+    ///
+    /// The events of earlier histories remain stored, unless the workflow's
+    /// [settings](Workflow::settings) have [`delete_events`](EntitySettings::delete_events).
     pub async fn continue_as_new<W: Workflow>(&self, input: W) -> W::Reply {
         self.continue_with(W::KIND, encode(&input)).await
     }
 
     /// Sets the value that callers read with [`progress`](crate::EntityRef::progress). `W` must be
-    /// the run's own workflow. This is not a step, so a later release may add or remove it.
+    /// the run's own workflow. This is not a step, so a later release may add or remove it. The
+    /// value is dropped while a member of the cluster runs a release without progress values.
     pub fn set_progress<W: Progress>(&self, value: &W::Value) {
         if !self.execution.borrow().is_live {
             return;

@@ -138,6 +138,9 @@ impl Execution {
 
     fn count(&mut self, event: Timestamp) {
         self.waits.events += 1;
+        if self.is_live {
+            self.steps.at_once = (0, 0);
+        }
         self.now = self.now.max(event);
     }
 }

@@ -25,6 +25,7 @@ use super::{
     isolation::isolated,
     ledger::Ledger,
     record::{MAX_VALUE_BYTES, Record},
+    steps::Sites,
 };
 use crate::{
     codec::{CodecError, command::encode_reply},
@@ -80,6 +81,18 @@ impl Replay {
     /// Runs the function through a history, up to the first fault. Some code has `handled` that
     /// many of the records before.
     pub(super) fn new(code: Code, id: &EntityId, history: &History, handled: usize) -> Self {
+        let run = |sites| {
+            let mut replay = Self::empty(code, id);
+            replay.execution().steps.sites = sites;
+            replay.catch_up(history, (0, handled));
+            replay
+        };
+        let replay = run(Sites::Trusted);
+        let is_misled = replay.execution().steps.sites == Sites::Misleading;
+        if is_misled { run(Sites::Ignored) } else { replay }
+    }
+
+    fn empty(code: Code, id: &EntityId) -> Self {
         let flow = Flow {
             execution: Rc::new(RefCell::new(Execution::new(id))),
             undo: Rc::default(),
@@ -87,9 +100,7 @@ impl Replay {
             signals: code.signals,
         };
         let (woken, ledger) = Default::default();
-        let mut replay = Self { code, flow, function: None, woken, ledger };
-        replay.catch_up(history, (0, handled));
-        replay
+        Self { code, flow, function: None, woken, ledger }
     }
 
     /// Continues the function with the records from a position on.

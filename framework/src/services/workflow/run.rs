@@ -17,7 +17,7 @@ use super::{
     requests::{answer, termination},
     steps::{MAX_STEPS, MAX_STEPS_TO_END},
     suspended,
-    turn::Turn,
+    turn::{MAX_PER_TURN, Turn},
 };
 use crate::{
     codec::{
@@ -143,19 +143,21 @@ impl<W: Workflow, S: Command> Handle<Signal<S>> for Run<W> {
             Ok(call) => call,
             Err(error) => return Self::reject(AskError::Codec(error), false),
         };
-        let mut is_full = false;
+        let mut refusal = None;
         let effect = Self::turn(history, context, |turn| {
-            is_full = turn.replay().ledger.signals >= MAX_STEPS;
-            if !is_full {
+            let entity = context.id().clone();
+            if turn.replay().ledger.signals >= MAX_STEPS {
+                let (what, limit) = ("signals".into(), MAX_STEPS);
+                refusal = Some(AskError::LimitReached { entity, what, limit });
+            } else if turn.is_behind() {
+                // The signal would win over a deadline that has passed.
+                refusal = Some(AskError::Busy { entity, waiting: MAX_PER_TURN });
+            } else {
                 turn.feed(Record::Signalled { at: context.now(), name, version, payload });
             }
             true
         });
-        if !is_full {
-            return effect;
-        }
-        let (entity, what) = (context.id().clone(), "signals".into());
-        Self::reject(AskError::LimitReached { entity, what, limit: MAX_STEPS }, false)
+        refusal.map_or(effect, |error| Self::reject(error, false))
     }
 }
 

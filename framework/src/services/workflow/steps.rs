@@ -48,6 +48,18 @@ pub(super) struct Fault {
     pub(super) step: Option<u32>,
 }
 
+/// The use of places in the code to tell the equal steps of a group apart.
+#[derive(Default, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Sites {
+    #[default]
+    Trusted,
+    /// A step of the current group has passed over an equal one because of its place.
+    Decisive,
+    /// The code has moved, so that a step may have had the former place of another.
+    Misleading,
+    Ignored,
+}
+
 #[derive(Default)]
 pub(super) struct Steps {
     /// The recorded steps that the function has not begun yet. Those that began together form a
@@ -56,6 +68,9 @@ pub(super) struct Steps {
     /// The steps that the history does not have yet.
     new: Vec<(u32, Planned)>,
     new_bytes: usize,
+    /// How many of them have begun since the latest new event, and the bytes in their inputs.
+    pub(super) at_once: (usize, usize),
+    pub(super) sites: Sites,
     /// The highest number of a step, including those that are expected.
     pub(super) last: u32,
     /// The number of steps that the function has begun.
@@ -104,8 +119,16 @@ impl Steps {
     pub(super) fn take_expected(&mut self, planned: &Planned) -> Option<Recorded> {
         let group = self.expected.front_mut()?;
         let find = |limit| group.iter().position(|it| planned.distance(it) == Some(limit));
-        let Counted(found) = group.remove((0..3).find_map(find)?)?;
-        self.expected.pop_front_if(|group| group.is_empty());
+        let first_equal = group.iter().position(|it| matches!(planned.distance(it), Some(0 | 1)));
+        let at_site = first_equal.filter(|_| self.sites != Sites::Ignored).and_then(|_| find(0));
+        let Counted(found) = group.remove(at_site.or(first_equal).or_else(|| find(2))?)?;
+        let is_last = self.expected.pop_front_if(|group| group.is_empty()).is_some();
+        self.sites = match self.sites {
+            Sites::Trusted if at_site > first_equal => Sites::Decisive,
+            Sites::Decisive if at_site.is_none() => Sites::Misleading,
+            Sites::Decisive if is_last => Sites::Trusted,
+            same => same,
+        };
         self.begun += 1;
         Some(found)
     }
@@ -126,11 +149,12 @@ impl Steps {
             _ => 0,
         };
         self.new_bytes += bytes;
+        self.at_once = (self.at_once.0 + 1, self.at_once.1 + bytes);
         let limits = [
             (step as usize, MAX_STEPS_TO_END, "steps in a workflow"),
-            (self.new.len() + 1, MAX_NEW_STEPS, "steps that begin at once"),
+            (self.at_once.0, MAX_NEW_STEPS, "steps that begin at once"),
             (bytes, MAX_VALUE_BYTES, "bytes in an input"),
-            (self.new_bytes, MAX_NEW_BYTES, "bytes in the steps that begin at once"),
+            (self.at_once.1, MAX_NEW_BYTES, "bytes in the steps that begin at once"),
         ];
         if let Some((_, limit, of)) = limits.into_iter().find(|(value, limit, _)| value > limit) {
             let reason = format!("workflow step {step}, {what}, exceeds the limit of {limit} {of}");
@@ -143,6 +167,11 @@ impl Steps {
 
     pub(super) fn has_new(&self) -> bool {
         !self.new.is_empty()
+    }
+
+    /// Returns whether the batch of the new steps has room for those of another event.
+    pub(super) fn has_room(&self) -> bool {
+        self.new.len() < MAX_NEW_STEPS / 4 && self.new_bytes < MAX_VALUE_BYTES
     }
 
     pub(super) fn take_new(&mut self) -> Vec<(u32, Planned)> {

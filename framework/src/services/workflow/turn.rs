@@ -32,7 +32,7 @@ const REVISED_LEVEL: u16 = 8;
 /// The delay after a fault until the run is recovered, and so quarantined.
 const FAULT_DELAY: Duration = Duration::from_secs(1);
 /// The most sleeps that one turn ends, and the most children that it cancels.
-const MAX_PER_TURN: usize = 256;
+pub(super) const MAX_PER_TURN: usize = 256;
 
 pub(super) struct Turn<'a> {
     code: Code,
@@ -77,7 +77,8 @@ impl<'a> Turn<'a> {
             turn.feed(Record::Revised { seed: None });
         }
         for _ in 0..MAX_PER_TURN {
-            let Some((step, result)) = turn.overdue() else { break };
+            let has_room = turn.replay.execution().steps.has_room();
+            let Some((step, result)) = turn.overdue().filter(|_| has_room) else { break };
             turn.feed(Record::Ended { at: context.now(), step, result });
         }
         turn.continue_as_new();
@@ -96,6 +97,11 @@ impl<'a> Turn<'a> {
         let (due, step) = execution.waits.next_sleep()?;
         let is_due = due <= self.context.now() && step <= self.history.last_step;
         is_due.then(|| (step, Ok(Bytes::new())))
+    }
+
+    /// Returns whether more deadlines have passed than one turn can handle.
+    pub(super) fn is_behind(&self) -> bool {
+        self.overdue().is_some()
     }
 
     pub(super) fn replay(&self) -> &Replay {
@@ -153,8 +159,9 @@ impl<'a> Turn<'a> {
         }
         drop(execution);
         let steps = self.history.records.iter().filter_map(Record::recorded);
-        let is_call = |it: &Recorded| it.what.action == Action::Call && it.number != REFUSED;
-        let calls = steps.filter(|it| is_call(it) && discarded.contains(&it.step));
+        let ledger = &self.replay.ledger;
+        let is_pending = |it: &Recorded| ledger.step(Action::Call, it.number) == Some(it.step);
+        let calls = steps.filter(|it| is_pending(it) && discarded.contains(&it.step));
         self.cancellations.extend(calls.map(|call| cancel_call(call.number)));
         self.replace_history(Record::Restarted { discarded });
     }
@@ -171,7 +178,7 @@ impl<'a> Turn<'a> {
 
     /// Begins a new history if the function has asked for that. A turn does so only once.
     fn continue_as_new(&mut self) {
-        let may = !self.has_continued;
+        let may = !self.has_continued && self.replay.execution().steps.has_room();
         let Some(End::Continued(call)) = self.take_end(|it| may && matches!(it, End::Continued(_)))
         else {
             return;
@@ -203,6 +210,8 @@ impl<'a> Turn<'a> {
             self.records.push(Record::ChildCancelled { step });
         }
         let progress = self.replay.execution().progress.take();
+        // An earlier release could not read the record, and would quarantine the run.
+        let progress = progress.filter(|_| self.replay.ledger.is_revised);
         let changed = progress.filter(|json| self.history.progress() != Some(json));
         self.records.extend(changed.map(|json| Record::Progressed { json }));
     }

@@ -44,9 +44,9 @@ pub(super) struct Wait {
     pub(super) waker: Option<Waker>,
 }
 
-/// The order of the futures that one event could complete. Their ids come last, because `select!`
-/// creates the futures of async blocks in random order.
-type Rank = (Source, Site, u32);
+/// The order of the futures that one event could complete: by the end of a sleep, the source and the
+/// site. Ids come last, because `select!` creates the futures of async blocks in random order.
+type Rank = (Option<Timestamp>, Source, Site, u32);
 
 #[derive(Default)]
 pub(super) struct Waits {
@@ -146,7 +146,7 @@ impl Waits {
         let waker = wait.waker.take()?;
         for source in wait.sources() {
             let ranks = self.listeners.entry(source).or_default();
-            ranks.remove(&(wait.source, wait.site, id));
+            ranks.remove(&(wait.due, wait.source, wait.site, id));
             if ranks.is_empty() {
                 self.listeners.remove(&source);
             }
@@ -158,7 +158,7 @@ impl Waits {
         self.stop_listening(id);
         let Some(Counted(wait)) = self.all.get_mut(&id) else { return };
         (wait.waker, wait.is_shielded) = (Some(waker.clone()), is_shielded);
-        let rank = (wait.source, wait.site, id);
+        let rank = (wait.due, wait.source, wait.site, id);
         for source in wait.sources() {
             self.listeners.entry(source).or_default().insert(rank);
             self.check(source);
@@ -171,7 +171,7 @@ impl Waits {
         loop {
             let (position, source) = *self.ready.first()?;
             let is_current = self.position(source) == Some(position);
-            let mut ids = self.listeners.get(&source).into_iter().flatten().map(|rank| rank.2);
+            let mut ids = self.listeners.get(&source).into_iter().flatten().map(|rank| rank.3);
             let is_ranked = is_revised && !planted!(RandomBranch);
             let first = if is_ranked { ids.next() } else { ids.min() };
             if let Some(id) = first.filter(|_| is_current) {
