@@ -1,29 +1,17 @@
-//! Workflows: their steps, changes to their code, operators' changes and failures of nodes.
+//! Steps, changes to the code, operators' changes and failures of nodes.
 
 use std::cell::Cell;
 
 use duractor::{
-    EntityId, Tenant,
-    activity::{ActivityError, ActivityFailure, ActivitySettings, Attempt},
+    EntityId,
+    activity::ActivityFailure,
     inspect::{Cursor, redact},
-    workflow::*,
 };
-use duractor_testkit::entity::EntityTestKitBuilder;
-use futures_util::future::try_join_all;
 
-use crate::common::*;
-
-const DAY: Duration = secs(86_400);
-
-commands! {
-    /// Takes this many milliseconds, and fails forever if that is 0.
-    struct Work(u64) -> u64;
-    struct Tally(HashMap<u64, u64>) -> ();
-    struct Note(u64) -> ();
-}
+use super::*;
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-enum Plan {
+pub(super) enum Plan {
     Saga,
     FanOut,
     Race,
@@ -37,9 +25,7 @@ enum Plan {
     BadKey,
 }
 
-type Output = Result<Vec<u64>, StepError>;
-
-commands! { struct Script(Plan) -> Output; }
+commands! { pub(super) struct Script(Plan) -> Output; }
 
 thread_local! {
     /// The release of the application, which a test changes.
@@ -86,7 +72,7 @@ impl Workflow for Script {
                 Ok(vec![total, note?.0])
             }
             Plan::FanOut => {
-                flow.call(Tally((0..20).map(|n| (n, n)).collect())).await?;
+                flow.call(Tally((0..20).map(|n| (n, (0..n).collect())).collect())).await?;
                 // Equal inputs must not be confused, and 40 futures are polled through wakers.
                 try_join_all((0..40).map(|n| flow.call(Work(100 - n / 2)))).await
             }
@@ -121,38 +107,9 @@ impl Workflow for Script {
     }
 }
 
-struct Till;
+pub(super) type Kit = EntityTestKit<Run<Script>>;
 
-impl DurableState for Till {
-    const KIND: &'static str = "till";
-    type State = u64;
-    type Commands = (Deposit,);
-}
-
-handler!(Till, Deposit, |total, Deposit { cents }, _| Self::replace(total + cents).reply(|it| *it));
-
-/// The input of each call, by idempotency key, in the order of their first attempts.
-#[derive(Clone, Default)]
-struct Calls(Arc<Mutex<Vec<(String, u64)>>>);
-
-impl Calls {
-    async fn work(self, Work(ms): Work, attempt: Attempt) -> Result<u64, ActivityError> {
-        let call = (attempt.idempotency_key().to_owned(), ms);
-        if !self.0.lock().unwrap().contains(&call) {
-            self.0.lock().unwrap().push(call);
-        }
-        tokio::time::sleep(millis(ms)).await;
-        if ms == 0 { Err("it is down".into()) } else { Ok(ms) }
-    }
-
-    fn inputs(&self) -> Vec<u64> {
-        self.0.lock().unwrap().iter().map(|(_, ms)| *ms).collect()
-    }
-}
-
-type Kit = EntityTestKit<Run<Script>>;
-
-fn builder(calls: &Calls) -> EntityTestKitBuilder<Run<Script>> {
+pub(super) fn builder(calls: &Calls) -> EntityTestKitBuilder<Run<Script>> {
     let seen = calls.clone();
     EntityTestKit::builder(Run::default())
         .key("17")
@@ -174,7 +131,7 @@ fn run(kit: &Kit) -> EntityRef<Run<Script>> {
     kit.node().entity("17").unwrap()
 }
 
-fn ask<C: Command>(kit: &Kit, command: C) -> Result<C::Reply, AskError>
+pub(super) fn ask<C: Command>(kit: &Kit, command: C) -> Result<C::Reply, AskError>
 where
     Run<Script>: Handle<C>,
 {
@@ -182,7 +139,7 @@ where
 }
 
 #[track_caller]
-fn output(kit: &mut Kit) -> Output {
+pub(super) fn output(kit: &mut Kit) -> Output {
     kit.advance(secs(60));
     match ask(kit, Status::default()).unwrap() {
         WorkflowStatus::Finished(output) => output,
@@ -388,54 +345,4 @@ fn runs_survive_failovers_and_a_split() {
         assert_eq!(world.ask::<Till, _>("till", Deposit { cents: 0 }).await.unwrap(), 30);
     });
     assert_eq!(calls.inputs().len(), 6);
-}
-
-/// A run of [`Plan::Saga`] that waits for its signal, and then one event of each other kind.
-const STORED: [(&str, &str); 10] = [
-    ("started", "81d095ffbc31010001"),
-    ("step-began", "8182a0abfef96201010f4465706f73697420746f2074696c6c018c93a49d9ddcb3e4b801"),
-    ("step-ended", "81d095ffbc31000a074465706f736974010501"),
-    ("step-began", "81e090d3c631020200008090fbd309"),
-    ("signalled", "f5d395ffbc31044e6f7465010701"),
-    ("finished", "0c065363726970740100020507"),
-    ("cancelled", "01"),
-    ("terminated", "0178"),
-    ("restart-requested", "0178"),
-    ("restarted", "020304"),
-];
-
-#[test]
-fn run_that_has_lost_its_steps_repeats_them_with_the_same_keys() {
-    let keys = |started_ms: u8| {
-        let calls = Calls::default();
-        // The record of a start with `Plan::FanOut`.
-        let started = vec![started_ms, 1, 1, 1];
-        let mut kit = builder(&calls).given_stored("started", 1, started).start();
-        ask(&kit, Signal(Note(0))).unwrap();
-        output(&mut kit).unwrap();
-        calls.0.lock().unwrap().iter().map(|it| it.0.clone()).collect()
-    };
-    let first: BTreeSet<_> = keys(1);
-    assert_eq!(first.len(), 40);
-    assert_eq!(first, keys(1));
-    assert!(first.is_disjoint(&keys(2)));
-    // Outside systems have stored these keys, so their derivation must not change.
-    assert_eq!(first.first().unwrap(), "02baea2e-d2dd-4bc1-bfec-e3d4956151b6");
-}
-
-#[test]
-fn stored_history_keeps_replaying() {
-    let mut kit = builder(&Calls::default());
-    for (index, (name, hex)) in STORED.into_iter().enumerate() {
-        let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
-        let bytes: Vec<_> = (0..hex.len()).step_by(2).map(byte).collect();
-        let decoded = <Run<Script> as EventSourced>::Event::decode(name, 1, &bytes).unwrap();
-        assert_eq!(decoded[0].encode().unwrap(), bytes, "{name}");
-        if index < 4 {
-            kit = kit.given_stored(name, 1, bytes);
-        }
-    }
-    let mut kit = kit.start();
-    kit.run(Signal(Note(7)));
-    assert_eq!((output(&mut kit), kit.state_of::<Till>("till")), (Ok(vec![5, 7]), 0));
 }
