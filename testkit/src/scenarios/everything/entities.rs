@@ -2,10 +2,10 @@
 //! histories can be compared although events are deleted.
 
 use duractor::{
-    DurableState, EventQuery, PastState, Replace, Tenant, Transaction,
+    DurableState, EffectBuilder, EventQuery, PastState, Replace, Tenant, Transaction,
     activity::{ActivityError, ActivitySettings, Attempt, Finished},
     watch::Watch,
-    workflow::{Flow, Run, Signal, Start, StepError, Workflow},
+    workflow::{Cancel, Run, Signal, Start, StepError},
 };
 
 use crate::scenarios::{bank::Purse, prelude::*};
@@ -51,7 +51,6 @@ pub(crate) fn register(
         .register(Card(settings.clone()))
         .register::<Draft>(Diary(settings))
         .register(Ballast)
-        .workflow::<Errand>()
 }
 
 /// An entry in a diary. Each write has its own number.
@@ -73,7 +72,7 @@ pub(crate) enum Entry {
     /// Also calls an activity, whose result adds `Answered`.
     Called(u64),
     Answered(u64),
-    /// Also starts and signals a workflow, whose last step adds `Answered`.
+    /// Also starts a workflow, which adds `Answered`.
     Started(u64),
 }
 
@@ -88,29 +87,38 @@ commands! {
     pub(crate) struct Read -> Vec<Entry>;
     struct Fill -> ();
     /// The number of a write and, if a workflow asks, the time at which its run started.
-    pub(crate) struct Question(u64, u64) -> ();
-    struct Errand { write: u64, diary: usize } -> Result<(), StepError>;
-    struct Go -> ();
+    pub(crate) struct Question(pub(crate) u64, pub(crate) u64) -> ();
+    /// A workflow. `started` is the time of its start, once it has continued as new.
+    pub(crate) struct Errand {
+        pub(crate) write: u64,
+        pub(crate) diary: usize,
+        pub(crate) started: Option<u64>,
+    } -> Result<(), StepError>;
+    pub(crate) struct Go -> ();
 }
 
-impl Workflow for Errand {
-    const KIND: &'static str = "errand";
-    type Activities = (Question,);
-    type Signals = (Go,);
+/// The steps that an errand takes.
+#[derive(Clone, Copy)]
+pub(crate) enum Route {
+    Join,
+    Child,
+    Continue,
+    Timeout,
+    Cancel,
+    CancelChild,
+}
 
-    async fn run(self, flow: Flow) -> Result<(), StepError> {
-        let Self { write, diary } = self;
-        let sleep = flow.sleep(Duration::from_millis(write % 7 * 100));
-        tokio::try_join!(flow.call(Question(write, flow.now().0)), sleep, flow.signal::<Go>())?;
-        let answer = Add(Entry::Answered(write));
-        match kind_of(diary) {
-            0 => flow.ask::<Kept, _>(&diary.to_string(), answer).await,
-            _ => flow.ask::<Trimmed, _>(&diary.to_string(), answer).await,
-        }
-    }
-
-    fn settings() -> EntitySettings {
-        EntitySettings::default().idle_timeout(Duration::from_millis(300)).snapshot_every(12)
+impl Route {
+    pub(crate) fn of(write: u64) -> Self {
+        let all = [
+            Self::Join,
+            Self::Child,
+            Self::Continue,
+            Self::Timeout,
+            Self::Cancel,
+            Self::CancelChild,
+        ];
+        all[mix(write) as usize % all.len()]
     }
 }
 
@@ -149,9 +157,18 @@ impl<const KIND: usize> Handle<Add> for Diary<KIND> {
         }
         if let (Entry::Started(write), Some(diary)) = (entry, diary_of(cx.id())) {
             let key = write.to_string();
-            let start = Start(Errand { write, diary: diary % DIARIES });
-            let effect = effect.deliver::<Run<Errand>, _>(&key, start);
-            return effect.deliver::<Run<Errand>, _>(&key, Signal(Go)).no_reply();
+            let errand = Start(Errand { write, diary: diary % DIARIES, started: None });
+            let start = |it: EffectBuilder<Self>| it.deliver::<Run<Errand>, _>(&key, errand);
+            let signal = |it: EffectBuilder<Self>| it.deliver::<Run<Errand>, _>(&key, Signal(Go));
+            let effect = match Route::of(write) {
+                Route::Join => signal(start(effect)),
+                Route::Continue => start(signal(signal(effect))),
+                Route::Child | Route::Timeout => start(effect),
+                Route::Cancel | Route::CancelChild => {
+                    start(effect).deliver::<Run<Errand>, _>(&key, Cancel)
+                }
+            };
+            return effect.no_reply();
         }
         let Entry::Sent { write, from, to } = entry else { return effect.no_reply() };
         let key = (to % DIARIES).to_string();

@@ -69,7 +69,7 @@ impl Contents {
     }
 
     /// Returns each entry with its diary.
-    fn entries(&self) -> impl Iterator<Item = (usize, Entry)> {
+    pub(crate) fn entries(&self) -> impl Iterator<Item = (usize, Entry)> {
         let diaries = self.diaries.iter().enumerate();
         diaries.flat_map(|(diary, entries)| entries.iter().flatten().map(move |it| (diary, *it)))
     }

@@ -13,6 +13,7 @@
 //! - A cluster survives as many failures as its status claims.
 
 pub(crate) mod entities;
+mod errands;
 mod features;
 mod history;
 mod names;
@@ -23,6 +24,7 @@ mod run;
 mod store;
 mod swarm;
 
+use duractor::workflow::always_replay;
 use futures_util::{future::try_join, stream::FuturesUnordered};
 
 pub(crate) use self::plan::Preset;
@@ -57,7 +59,9 @@ pub(crate) fn simulate(
     simulate_with_marks(seed, async |rng| {
         let mut plan = Plan::draw(preset, rng);
         plan.is_redundant = preset == Preset::Everything && seed % 8 == 7;
+        plan.always_replays = seed.is_multiple_of(3);
         adjust(&mut plan);
+        let replayed = always_replay(plan.always_replays);
         let run = Run::new(plan, trace);
         let features = run.plan.features.iter();
         let features = features.map(|name| (*name, features::create(*name, &run, rng))).collect();
@@ -68,6 +72,7 @@ pub(crate) fn simulate(
             checked = play(&swarm, rng) => checked,
         };
         finish_worlds(&swarm).await;
+        always_replay(replayed);
         run.recorder.add("virtual_ms", run.recorder.elapsed().as_millis() as u64);
         (run.report(), checked)
     })

@@ -70,6 +70,8 @@ pub(crate) struct Plan {
     pub(crate) backup: BackupSection,
     /// Whether each backup spans six locations.
     pub(crate) is_redundant: bool,
+    /// Whether workflows are replayed at every event, and not only when they recover.
+    pub(crate) always_replays: bool,
 }
 
 impl Plan {
@@ -96,6 +98,7 @@ impl Plan {
             skew_ms: [0, 0, 0, 20, 300][rng.index(5)],
             backup,
             is_redundant: false,
+            always_replays: false,
         };
         for name in Name::optional() {
             if rng.chance(chance_of(name, preset)) {

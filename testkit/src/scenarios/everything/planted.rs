@@ -85,6 +85,7 @@ impl Defect {
             Self::OldClaimAccepted => (&[Name::Witness], "old_copy_alone"),
         };
         plan.is_redundant = self == Self::RepairUnwritten;
+        plan.always_replays |= self == Self::StepRepeated;
         // The features that change the machines or the history would hide some bugs.
         plan.features.retain(|name| {
             matches!(name, Name::Nodes | Name::Tenants | Name::Transactions | Name::Deliveries)

@@ -21,16 +21,22 @@ impl Feature for Activities {
     fn check<'a>(&'a self, swarm: &'a Swarm, _: Rng) -> Step<'a> {
         let is_answer = |entry| matches!(entry, Entry::Answered(_));
         swarm.run.acted(Name::Activities, swarm.contents().having(is_answer));
-        // If a history loses a call, its client's retry is a new call.
-        let may_lose = swarm.has(Name::Sites) || swarm.has(Name::Postgres);
-        let (mut keys, mut writes) = (BTreeSet::new(), BTreeSet::new());
-        let calls = swarm.run.outside.lock().clone();
-        let wrong = calls
-            .into_iter()
-            .find(|(key, write)| !keys.insert(key.clone()) || !writes.insert(*write) && !may_lose);
-        Box::pin(async move {
-            let Some((_, (write, _))) = wrong else { return Ok(()) };
-            violated(format!("A: call {write} has two idempotency keys, or another call's"))
-        })
+        Box::pin(async { check_keys(swarm) })
     }
+}
+
+/// Checks that each call of a diary or a workflow has had one idempotency key, which is its own.
+pub(super) fn check_keys(swarm: &Swarm) -> Checked {
+    // If a history loses a diary's call, its client's retry is a new call.
+    let may_lose = swarm.has(Name::Sites) || swarm.has(Name::Postgres);
+    let (mut keys, mut calls) = (BTreeSet::new(), BTreeSet::new());
+    for (key, call @ (write, started)) in swarm.run.outside.lock().clone() {
+        let is_exempt = may_lose && started == 0;
+        if !keys.insert(key) || !(calls.insert(call) || is_exempt) {
+            return violated(format!(
+                "A: call {write} has two idempotency keys, or another call's"
+            ));
+        }
+    }
+    Ok(())
 }

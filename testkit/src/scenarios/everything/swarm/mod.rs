@@ -209,7 +209,8 @@ impl Swarm {
     /// Returns the layout of a standalone node that only holds a copy of the data.
     pub(crate) fn scratch_layout(&self) -> Layout {
         let mut features = self.run.plan.features.clone();
-        features.retain(|name| matches!(name, Name::Encryption | Name::Sites));
+        // These features register kinds, or provide the keys.
+        features.retain(|name| matches!(name, Name::Deliveries | Name::Encryption | Name::Sites));
         Layout::new(STANDALONE, 2, features)
     }
 

@@ -9,7 +9,7 @@ use duractor::{
 use duractor_backup::Backup;
 
 use super::{
-    super::{entities, names::Name, plan::STANDALONE, run::Run, store::Bucket},
+    super::{entities, errands, names::Name, plan::STANDALONE, run::Run, store::Bucket},
     Feature,
 };
 use crate::scenarios::{
@@ -343,6 +343,7 @@ impl Site for World {
     fn host(self: &Arc<Self>, builder: NodeBuilder, process: &Process) -> NodeBuilder {
         let builder =
             entities::register(builder, self.run.plan.settings(), self.run.outside.clone());
+        let builder = errands::register(builder);
         self.features().fold(builder, |builder, feature| feature.register(self, process, builder))
     }
 
