@@ -45,6 +45,7 @@ mod skipping;
 mod slow;
 mod splits;
 mod stage;
+mod subscription;
 mod tools;
 mod watch;
 #[path = "../../src/bin/sim/what.rs"]
