@@ -32,12 +32,11 @@ mod timeline;
 mod turn;
 mod waits;
 
-#[doc(hidden)]
-pub use self::suspended::always_replay;
 pub(crate) use self::{
     commands::ReadProgress,
     operator::WorkflowService,
     result::{progress, result},
+    suspended::always_replay,
 };
 pub use self::{
     commands::{Cancel, Signal, Start, Status, WorkflowStatus},

@@ -38,7 +38,7 @@ thread_local! {
 
 /// Sets whether this thread replays workflows at every event, which exposes code that is not
 /// deterministic. Returns the previous setting.
-pub fn always_replay(is_on: bool) -> bool {
+pub(crate) fn always_replay(is_on: bool) -> bool {
     ALWAYS_REPLAY.replace(is_on)
 }
 

@@ -24,7 +24,6 @@ mod run;
 mod store;
 mod swarm;
 
-use duractor::workflow::always_replay;
 use futures_util::{future::try_join, stream::FuturesUnordered};
 
 pub(crate) use self::plan::Preset;
@@ -38,7 +37,7 @@ use super::{
     deployment::{Deployment, RECOVERY, simulate_with_marks},
     seed::run_seed,
 };
-use crate::scenarios::prelude::*;
+use crate::{scenarios::prelude::*, simulator::replaying::Replaying};
 
 /// Runs one seed. If `trace` is set, prints a trace to standard error.
 #[must_use]
@@ -61,7 +60,7 @@ pub(crate) fn simulate(
         plan.is_redundant = preset == Preset::Everything && seed % 8 == 7;
         plan.always_replays = seed.is_multiple_of(3);
         adjust(&mut plan);
-        let replayed = always_replay(plan.always_replays);
+        let _replaying = Replaying::set(plan.always_replays);
         let run = Run::new(plan, trace);
         let features = run.plan.features.iter();
         let features = features.map(|name| (*name, features::create(*name, &run, rng))).collect();
@@ -72,7 +71,6 @@ pub(crate) fn simulate(
             checked = play(&swarm, rng) => checked,
         };
         finish_worlds(&swarm).await;
-        always_replay(replayed);
         run.recorder.add("virtual_ms", run.recorder.elapsed().as_millis() as u64);
         (run.report(), checked)
     })

@@ -14,6 +14,7 @@ use duractor::{
     Tenant,
     activity::{ActivityError, ActivitySettings, Attempt},
     config::Loader,
+    testing::always_replay,
     workflow::*,
 };
 use duractor_journal::LogJournal;
