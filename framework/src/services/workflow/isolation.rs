@@ -9,7 +9,7 @@ struct Inert(Option<Runtime>);
 
 impl Drop for Inert {
     fn drop(&mut self) {
-        self.0.take().map(Runtime::shutdown_background);
+        self.0.take().into_iter().for_each(Runtime::shutdown_background);
     }
 }
 

@@ -195,10 +195,13 @@ impl Progress for Program {
     type Value = usize;
 }
 
-/// The calls by idempotency key, each with its run, its input and its reply once it has one.
+/// A call's run, its input, and its reply once it has one.
+type GatedCall = (String, u64, Option<u64>);
+
+/// The calls by idempotency key.
 #[derive(Default)]
 struct Gate {
-    calls: Mutex<BTreeMap<String, (String, u64, Option<u64>)>>,
+    calls: Mutex<BTreeMap<String, GatedCall>>,
     opened: Notify,
 }
 

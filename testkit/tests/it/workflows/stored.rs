@@ -7,7 +7,7 @@ use duractor::{
 use duractor_journal::{AppendBatch, NewEvent};
 
 use super::{
-    steps::{Script, ask, builder, output},
+    steps::{ask, builder, output},
     *,
 };
 
