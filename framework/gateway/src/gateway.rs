@@ -18,7 +18,7 @@ use crate::{
     access::{Access, Denied, Operation},
     backend::Backend,
     endpoint::{Call, Context, Endpoint},
-    idempotency::{Identify, default_caller},
+    idempotency::Identify,
     integers,
     limits::Limits,
     openapi,
@@ -94,7 +94,7 @@ impl Gateway {
             backend: backend.into(),
             hook: Box::new(move |access| authorize(access).boxed()),
             limits: Limits::default(),
-            identify: Box::new(default_caller),
+            identify: Box::new(|_, _| String::new()),
             has_tenants: false,
             has_safe_integers: false,
             info: json!({ "title": "Duractor gateway", "version": "1" }),
@@ -163,10 +163,8 @@ impl Gateway {
     /// Sets how a caller is identified, given its request and the metadata from the hook. Only the
     /// same caller can repeat a request with an `Idempotency-Key`; any other gets 422.
     ///
-    /// By default, a caller is identified by the first of these that its request has: the header
-    /// `Authorization`, metadata other than the trace context, or the header `Cookie`. Use this
-    /// method if that can change between retries, as a refreshed token or a correlation id does, or
-    /// if several callers share it.
+    /// By default, only the command and its body are compared. The identity must not change between
+    /// retries, so do not use a token that can be refreshed.
     ///
     /// ```
     /// # fn example(gateway: duractor_gateway::Gateway) -> duractor_gateway::Gateway {

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use axum::http::{header, request::Parts};
+use axum::http::request::Parts;
 use duractor::entities::Metadata;
 use serde_json::value::RawValue;
 
@@ -12,22 +12,6 @@ use serde_json::value::RawValue;
 const MAX_DEPTH: usize = 128;
 
 pub(crate) type Identify = dyn Fn(&Parts, &Metadata) -> String + Send + Sync;
-
-/// Identifies a caller as [`Gateway::caller`](crate::Gateway::caller) describes.
-pub(crate) fn default_caller(request: &Parts, metadata: &Metadata) -> String {
-    let values = |name: header::HeaderName| {
-        let all = request.headers.get_all(&name).into_iter();
-        all.map(|value| format!("{name}: {}\n", value.as_bytes().escape_ascii())).collect()
-    };
-    let metadata = metadata.clone().with_trace(None);
-    if request.headers.contains_key(header::AUTHORIZATION) {
-        values(header::AUTHORIZATION)
-    } else if metadata.is_empty() {
-        values(header::COOKIE)
-    } else {
-        metadata.iter().map(|(key, value)| format!("{key} {} {value}", value.len())).collect()
-    }
-}
 
 /// Returns bytes that are equal only for the same command, caller and JSON value.
 pub(crate) fn identity(command: &str, caller: &str, body: &[u8]) -> Vec<u8> {

@@ -1,10 +1,6 @@
 //! Tests of an `Idempotency-Key` that is used again.
 
-use duractor::{
-    RequestId, Seq,
-    entities::{Metadata, TraceContext},
-    prelude::*,
-};
+use duractor::{RequestId, Seq, entities::Metadata, prelude::*};
 use duractor_gateway::{Access, Denied, Gateway};
 use serde_json::json;
 
@@ -14,9 +10,8 @@ const KEY: (&str, &str) = ("idempotency-key", "one");
 const REUSED: (u16, &str) = (422, "idempotency-key-reused");
 
 async fn authorize(access: Access) -> Result<Metadata, Denied> {
-    let header = |name: &str| access.caller.headers.get(name).map(|it| it.to_str().unwrap());
-    let metadata = Metadata::new().with_trace(header("traceparent").and_then(TraceContext::parse));
-    Ok(header("user").into_iter().fold(metadata, |it, user| it.with("user", user).unwrap()))
+    let user = access.caller.headers.get("user").map(|it| it.to_str().unwrap());
+    Ok(user.into_iter().fold(Metadata::new(), |it, user| it.with("user", user).unwrap()))
 }
 
 fn gateway(node: &Node) -> Gateway {
@@ -63,16 +58,11 @@ async fn bodies_are_compared_as_json_values() {
 }
 
 #[tokio::test]
-async fn only_the_same_caller_gets_the_reply() {
+async fn only_the_same_caller_gets_the_reply_if_callers_are_identified() {
     let (node, _dir) = node(EntitySettings::default()).await;
     let api = Api::serve(gateway(&node)).await;
-    let trace = ("traceparent", "00-000000000000000000000000000000a1-00000000000000b2-01");
-    for name in ["authorization", "user", "cookie"] {
-        let path = format!("/counter/{name}/Add");
-        assert_eq!(api.post(&path, &[KEY, (name, "ada")], "5").await.json, 5);
-        assert_eq!(api.post(&path, &[KEY, (name, "ada"), trace], "5").await.json, 5);
-        assert_eq!(api.post(&path, &[KEY, (name, "bob")], "5").await.rejection(), REUSED);
-        assert_eq!(api.post(&path, &[KEY], "5").await.rejection(), REUSED);
+    for (user, body, status) in [("ada", "5", 200), ("bob", "5", 200), ("bob", "6", 422)] {
+        assert_eq!(api.post("/counter/b/Add", &[KEY, ("user", user)], body).await.status, status);
     }
 
     let by_user = gateway(&node).caller(|_, metadata| metadata.get("user").unwrap().to_owned());
@@ -124,10 +114,10 @@ async fn other_body_is_rejected_after_the_reply_is_dropped() {
 #[tokio::test]
 async fn stored_request_id_is_stable() {
     let (node, _dir) = node(EntitySettings::default()).await;
-    let api = Api::serve(gateway(&node)).await;
-    let stored = RequestId::new("one\u{1e}d47ca436cf11043ecf6fb2b26851f86a").unwrap();
+    let api = Api::serve(gateway(&node).caller(|_, _| "ada".to_owned())).await;
+    let stored = RequestId::new("one\u{1e}c7785d4839140a8011159442d249f612").unwrap();
     node.entity::<Counter>("a").unwrap().ask(Add(5)).request_id(stored).await.unwrap();
-    let headers = [KEY, ("authorization", "Bearer ada")];
+    let headers = [KEY];
     assert_eq!(api.post("/counter/a/Add", &headers, "5").await.json, 5);
     assert_eq!(api.post("/counter/a/Add", &headers, "6").await.rejection(), REUSED);
 }
