@@ -8,18 +8,17 @@ use std::{any::type_name, fmt::Display};
 use serde::{Serialize, Serializer, ser};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{CodecError, command::Command, escape::Encoding, nesting};
+use super::{escape::Encoding, nesting};
+
+/// A function that writes a command's fields.
+type Write<'a> = &'a dyn Fn(&mut Canonical) -> Result<(), Failed>;
 
 /// Returns the digest of a command whose encoding is `payload`.
-pub(crate) fn digest<C: Command>(command: &C, payload: &[u8]) -> Result<u64, CodecError> {
-    let failed = |Failed(reason)| CodecError::Encode { name: C::NAME.to_owned(), reason };
-    canonical(payload, &|out| command.canonical(out)).map(|bytes| xxh3_64(&bytes)).map_err(failed)
+pub(crate) fn digest(payload: &[u8], write: Write<'_>) -> Result<u64, Failed> {
+    canonical(payload, write).map(|bytes| xxh3_64(&bytes))
 }
 
-fn canonical(
-    payload: &[u8],
-    write: &dyn Fn(&mut Canonical) -> Result<(), Failed>,
-) -> Result<Vec<u8>, Failed> {
+fn canonical(payload: &[u8], write: Write<'_>) -> Result<Vec<u8>, Failed> {
     let has_names = Encoding::of(payload).0 != Encoding::Postcard;
     let mut written = Ok(Vec::new());
     nesting::retry(&mut |stack| {
@@ -347,7 +346,7 @@ mod tests {
     struct Free(Value);
 
     fn of<C: Command>(command: C) -> u64 {
-        digest(&command, &command.encode().unwrap()).unwrap()
+        digest(&command.encode().unwrap(), &|out| command.canonical(out)).unwrap()
     }
 
     #[test]

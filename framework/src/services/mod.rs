@@ -101,6 +101,7 @@ mod tests {
             open_to("order"),
             [
                 "transact",
+                "follow-tells",
                 "stale-read",
                 "projection",
                 "client-query",
@@ -111,6 +112,14 @@ mod tests {
         );
         let exempt = declared.handlers.commands.iter().filter(|it| it.1 == RateLimit::Exempt);
         let exempt: Vec<_> = exempt.map(|(name, ..)| *name).collect();
-        assert_eq!(exempt, ["duractor.transact", "duractor.adopt-wakeups", "duractor.watch"]);
+        assert_eq!(
+            exempt,
+            [
+                "duractor.transact",
+                "duractor.follow-tells",
+                "duractor.adopt-wakeups",
+                "duractor.watch"
+            ]
+        );
     }
 }

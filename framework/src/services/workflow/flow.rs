@@ -356,9 +356,7 @@ impl Flow {
 }
 
 pub(super) fn encode<C: Command>(command: &C) -> Input {
-    let encoded = Call::for_storage(command).and_then(|call| {
-        let value = digest(command, &call.payload)?;
-        Ok((call, value))
-    });
-    encoded.map_err(|error| error.to_string())
+    let call = Call::for_storage(command).map_err(|error| error.to_string())?;
+    let value = digest(&call.payload, &|out| command.canonical(out));
+    Ok((call, value.map_err(|error| format!("cannot compare {}: {error}", C::NAME))?))
 }

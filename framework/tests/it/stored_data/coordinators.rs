@@ -5,18 +5,18 @@ use std::{fs, path::Path};
 use duractor::{EntityId, Node, Seq};
 
 use super::{
-    app::{Account, App, Deposit, Mode, TIMEOUT},
+    app::{App, Counter, Increment, Mode, TIMEOUT},
     archive,
 };
 
 /// Enough for a snapshot of a coordinator, and events after it.
 const TRANSACTIONS: u64 = 300;
 
-/// Deposits a cent in accounts on both shards, and returns their balances.
-async fn deposit(node: &Node) -> Vec<u64> {
+/// Increments counters on both shards, and returns their values.
+async fn increment(node: &Node) -> Vec<u64> {
     let mut transaction = node.transaction().timeout(TIMEOUT);
     let keys = ["a", "b", "c", "d"]
-        .map(|key| transaction.ask(&node.entity::<Account>(key).unwrap(), Deposit(1)));
+        .map(|key| transaction.ask(&node.entity::<Counter>(key).unwrap(), Increment(1)));
     let replies = transaction.run().await.unwrap();
     keys.iter().map(|key| replies.reply(key).unwrap()).collect()
 }
@@ -37,7 +37,7 @@ pub(super) async fn write(root: &Path) {
     let (app, _activity) = App::new(Mode::Write);
     let node = app.node(root).start().await.unwrap();
     for _ in 0..TRANSACTIONS {
-        deposit(&node).await;
+        increment(&node).await;
     }
     node.shutdown().await;
 }
@@ -51,7 +51,7 @@ async fn shared_coordinator_recovers_from_its_snapshot() {
     let node = app.node(root.path()).start().await.unwrap();
     let (last, deleted_to) = coordinator(&node).await;
     assert!(Seq(0) < deleted_to && deleted_to < last, "{deleted_to:?} of {last:?} are deleted");
-    assert_eq!(deposit(&node).await, [TRANSACTIONS + 1; 4]);
+    assert_eq!(increment(&node).await, [TRANSACTIONS + 1; 4]);
     assert!(coordinator(&node).await.0 > last, "the coordinator was replaced");
     node.shutdown().await;
 }
