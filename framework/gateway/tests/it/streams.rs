@@ -84,7 +84,7 @@ async fn streams_are_limited_in_number_and_time() {
     assert_eq!(api.watch("/counter/a/events?wait_ms=3600000", &[]).await.next().await, None);
 }
 
-// A 503 on reconnecting ended a browser's `EventSource` for good. It now gets a stream that ends.
+// A browser's `EventSource` stops permanently after a 503, so it gets a stream that ends instead.
 #[tokio::test]
 async fn event_source_gets_transient_problems_as_messages() {
     let (node, _dir) = node(EntitySettings::default()).await;

@@ -39,7 +39,7 @@ impl SystemCommand for Follow {
     }
 }
 
-/// Whoever runs a transaction.
+/// The node or client that runs a transaction.
 #[derive(Clone, Copy)]
 pub(crate) enum Sender<'a> {
     Node(&'a Arc<NodeContext>),

@@ -13,7 +13,7 @@ use crate::entity::metadata::DIGEST_BYTES;
 pub(crate) const LEVEL: u16 = 8;
 const SEPARATOR: char = '\u{1e}';
 
-/// Returns the form in which a request id is stored with a digest. An id that leaves no room for
+/// Returns the form in which a request id is stored with a digest. An id that is too long for
 /// the digest is replaced with its hash.
 pub(crate) fn bind(id: &RequestId, digest: &str) -> RequestId {
     let bound = match id.as_str() {
