@@ -323,6 +323,14 @@ impl AskError {
         Self::Unavailable { shard, reason: reason.to_string() }
     }
 
+    pub(crate) fn needs_level(level: u16, supported: u16) -> Self {
+        let reason = format!(
+            "this operation needs cluster level {level}, but a member's release supports only \
+             level {supported}; upgrade or remove that member"
+        );
+        Self::Unavailable { shard: ShardId(0), reason }
+    }
+
     pub(crate) fn outcome_unknown(shard: ShardId, reason: impl ToString) -> Self {
         Self::OutcomeUnknown { shard, reason: reason.to_string() }
     }

@@ -463,14 +463,7 @@ impl NodeContext {
     /// Checks that every member supports a cluster level.
     pub(crate) fn check_level(&self, level: u16) -> Result<(), AskError> {
         let supported = self.level.load(SeqCst);
-        if supported >= level {
-            return Ok(());
-        }
-        let reason = format!(
-            "this operation needs cluster level {level}, but a member's release supports only \
-             level {supported}; upgrade or remove that member"
-        );
-        Err(AskError::Unavailable { shard: ShardId(0), reason })
+        if supported >= level { Ok(()) } else { Err(AskError::needs_level(level, supported)) }
     }
 
     /// Checks that every member supports the entity's tenant.

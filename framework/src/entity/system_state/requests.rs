@@ -78,7 +78,7 @@ pub(crate) enum WorkItem {
     To(EntityId),
     /// The reminder with this id.
     Reminder(u64),
-    /// Moving a repeating reminder that is ahead of the clock.
+    /// Moving the repeating reminders and retries that are ahead of the clock.
     Realign,
     /// The call with this number.
     Call(u64),

@@ -43,6 +43,11 @@ impl Timetable {
         self.by_time.keys().next().map(|(due, _)| *due)
     }
 
+    /// Returns the numbers of the items, beginning with the one that is due last.
+    pub(crate) fn latest_first(&self) -> impl Iterator<Item = u64> {
+        self.by_time.keys().rev().map(|(_, number)| *number)
+    }
+
     /// Returns the earliest time after `now` at which an item is due.
     pub(crate) fn next_after(&self, now: Timestamp) -> Option<Timestamp> {
         let mut later = self.by_time.range((Excluded((now, u64::MAX)), Unbounded));

@@ -20,8 +20,8 @@ use tokio::sync::oneshot;
 
 use super::{
     Halt, Incarnation,
-    realign::realign,
-    work::{CallControl, CallWork, DeliveryLimits, RunCall, deliver, remind},
+    realign::{is_ahead, realign},
+    work::{CallControl, CallHooks, CallWork, DeliveryLimits, deliver, remind},
 };
 use crate::{
     entity::{
@@ -291,11 +291,18 @@ impl Incarnation {
         if core.meta().is_empty() || quiet {
             return;
         }
-        let known = &mut self.background_work.inner.get_or_insert_default().committed;
+        let inner = self.background_work.inner.get_or_insert_default();
+        let known = &mut inner.committed;
         known.delivery = known.delivery.max(committed.delivery);
         known.reminder = known.reminder.max(committed.reminder);
         known.call = known.call.max(committed.call);
-        let now = self.mailbox.kind.shared.env.clock.now();
+        let now = shared.env.clock.now();
+        if is_ahead(shared, core.meta(), now)
+            && let Entry::Vacant(free) = inner.running.entry(WorkItem::Realign)
+        {
+            let work = realign(self.mailbox.clone());
+            free.insert(begin(&self.mailbox, self.generation, WorkItem::Realign, work));
+        }
         self.begin_deliveries();
         self.begin_reminders(now);
         self.begin_calls(now);
@@ -418,12 +425,6 @@ impl Incarnation {
             return;
         };
         let Some(reminders) = core.meta().reminders() else { return };
-        if reminders.ahead(now).is_some()
-            && let Entry::Vacant(free) = inner.running.entry(WorkItem::Realign)
-        {
-            let work = realign(self.mailbox.clone());
-            free.insert(begin(&self.mailbox, self.generation, WorkItem::Realign, work));
-        }
         let (cursor, committed) = (&mut inner.reminder_cursor, inner.committed.reminder);
         inner.overdue.extend(reminders.timetable().newly_due(cursor, committed, now));
         inner.awaited = inner.awaited.filter(|id| reminders.get(*id).is_some());
@@ -477,7 +478,7 @@ impl Incarnation {
                 inner.left.remove(&work_item);
                 inner.begun.insert(number, (control.clone(), inner.wakeups));
                 inner.has_called = true;
-                let RunCall(run) = mailbox.kind.shared.state();
+                let CallHooks { run, .. } = mailbox.kind.shared.state();
                 let work = (*run)(CallWork {
                     mailbox: mailbox.clone(),
                     number,

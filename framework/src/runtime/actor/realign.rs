@@ -1,10 +1,14 @@
-//! The background work item that moves a repeating reminder back after the wall clock went back.
+//! The background work item that moves repeating reminders and the retries of calls back after the
+//! wall clock went back.
 //!
-//! The move is an ordinary `Remind` event, so it survives restarts and every release can replay it.
+//! A move is an ordinary `Remind` or `CallChanged` event, so it survives restarts and every release
+//! can replay it.
 
-use std::sync::Arc;
+use std::{mem, sync::Arc};
 
-use super::work::{BACKOFF, back_off};
+use duractor_journal::Timestamp;
+
+use super::work::{BACKOFF, CallHooks, back_off};
 use crate::{
     entity::{
         context::Context,
@@ -17,20 +21,44 @@ use crate::{
         node_context::NodeContext,
         system_commands::{SystemCommand, offer},
     },
+    support::clock_step::STEP_TOLERANCE,
 };
 
-/// Moves one of the entity's repeating reminders that is ahead of the clock, retrying until that is
-/// committed.
+/// The most retries that one batch moves.
+const MAX_RETRIES: usize = 256;
+
+/// Returns whether a repeating reminder or a retry was set by a clock that was ahead of this one.
+pub(super) fn is_ahead(shared: &NodeContext, meta: &SystemState, now: Timestamp) -> bool {
+    meta.reminders().is_some_and(|reminders| reminders.ahead(now).is_some())
+        || retries_ahead(shared, meta, now).next().is_some()
+}
+
+/// Returns the latest calls, as long as they are due later than their backoff allows.
+fn retries_ahead<'a>(
+    shared: &'a NodeContext,
+    meta: &'a SystemState,
+    now: Timestamp,
+) -> impl Iterator<Item = u64> + 'a {
+    let is_ahead = move |number: &u64| {
+        let call = meta.calls().get(number).filter(|call| call.due > now)?;
+        let longest = (shared.state::<CallHooks>().longest_delay)(shared, call)?;
+        Some(call.due.since(now) > longest.saturating_add(STEP_TOLERANCE))
+    };
+    let latest = meta.call_timetable().into_iter().flat_map(|it| it.latest_first());
+    latest.take_while(move |number| is_ahead(number) == Some(true))
+}
+
+/// Moves some of the work that is ahead of the clock, retrying until that is committed.
 pub(super) async fn realign(mailbox: Arc<Mailbox>) -> WorkOutcome {
     let mut backoff = BACKOFF;
     loop {
-        let command = Realign { shared: mailbox.kind.shared.clone(), event: None };
+        let command = Realign { shared: mailbox.kind.shared.clone(), moves: Vec::new() };
         let result = async { offer(&mailbox.kind, &mailbox.id, command, None)?.await }.await;
         let Err(error) = result else { return WorkOutcome::Ended };
         if mailbox.kind.shared.closed_error().is_some() {
             return WorkOutcome::Ended;
         }
-        tracing::debug!(entity = %mailbox.id, %error, "failed to move a reminder; retrying");
+        tracing::debug!(entity = %mailbox.id, %error, "failed to move work back; retrying");
         back_off(backoff.advance(), Some(&mailbox.backing_off)).await;
     }
 }
@@ -39,7 +67,7 @@ pub(super) async fn realign(mailbox: Arc<Mailbox>) -> WorkOutcome {
 /// command may cancel or replace the reminder.
 struct Realign {
     shared: Arc<NodeContext>,
-    event: Option<Reserved>,
+    moves: Vec<SystemRequest>,
 }
 
 impl SystemCommand for Realign {
@@ -51,18 +79,20 @@ impl SystemCommand for Realign {
         let clock = &*self.shared.env.clock;
         let now = clock.now();
         let step = self.shared.clock_watch.check(clock);
-        self.event = meta.reminders().and_then(|reminders| reminders.realign(now, step));
+        let reminder = meta.reminders().and_then(|reminders| reminders.realign(now, step));
+        let retries = retries_ahead(&self.shared, meta, now).take(MAX_RETRIES);
+        let retries = retries.map(|number| SystemRequest::ChangeCall { number, stop: None });
+        self.moves = reminder.map(SystemRequest::Write).into_iter().chain(retries).collect();
     }
 
     fn handle(&mut self, _: &dyn DynEntity, _: &dyn DynState, context: &Context) -> ErasedEffect {
-        if let Some(Reserved::Remind { name, due, .. }) = &self.event {
+        if let Some(SystemRequest::Write(Reserved::Remind { name, due, .. })) = self.moves.first() {
             let entity = &context.entity;
             let due = due.0;
             tracing::info!(%entity, name, due, "moving a repeating reminder back, because it was \
                                                 set by a clock that was ahead");
         }
-        let requests = self.event.take().map(SystemRequest::Write).into_iter().collect();
-        ErasedEffect { requests, ..ErasedEffect::default() }
+        ErasedEffect { requests: mem::take(&mut self.moves), ..ErasedEffect::default() }
     }
 
     fn reply(self) -> Option<()> {

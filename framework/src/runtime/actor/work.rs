@@ -41,6 +41,7 @@ use crate::{
     runtime::{
         dispatch::dispatch,
         mailbox::{Mailbox, WorkOutcome},
+        node_context::NodeContext,
         system_commands::note,
     },
     support::{
@@ -52,8 +53,13 @@ use crate::{
 /// The time limit for one delivery attempt, even if the ask timeout is longer.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The function that returns the task for a call. A service declares it as its state.
-pub(crate) struct RunCall(pub(crate) fn(CallWork) -> BoxFuture<'static, WorkOutcome>);
+/// The functions that execute calls. A service declares them as its state.
+pub(crate) struct CallHooks {
+    /// Returns the task for a call.
+    pub(crate) run: fn(CallWork) -> BoxFuture<'static, WorkOutcome>,
+    /// Returns the longest delay between a call's last failure and its retry, if the node knows it.
+    pub(crate) longest_delay: fn(&NodeContext, &PendingCall) -> Option<Duration>,
+}
 
 /// A call to an activity that is due.
 pub(crate) struct CallWork {

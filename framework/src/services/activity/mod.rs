@@ -42,7 +42,7 @@ use crate::{
     codec::{catalog::Subject, command::Command},
     entity::activity_result::SUFFIX,
     runtime::{
-        actor::work::RunCall,
+        actor::work::CallHooks,
         error::NodeError,
         service::{Declarations, Service, Starting, Startup},
         supervisor::{Root, keep},
@@ -79,7 +79,13 @@ impl ActivityService {
 impl Service for ActivityService {
     fn declare(&self, node: &mut Declarations) {
         node.state(self.runners.clone());
-        node.state(RunCall(|call| Box::pin(work::run(call))));
+        node.state(CallHooks {
+            run: |call| Box::pin(work::run(call)),
+            longest_delay: |shared, call| {
+                let runner = shared.state::<Runners>().0.get(call.input.command.as_str())?;
+                Some(runner.settings.delay(call.failures.saturating_sub(1), 0))
+            },
+        });
         node.metrics.push(|out, shared| {
             for (name, runner) in &shared.state::<Runners>().0 {
                 out.with("activity", name, |out| runner.collect(out, shared.env.clock.now()));

@@ -6,7 +6,7 @@ use duractor_journal::{EntityId, Seq, Timestamp};
 use serde_json::Value;
 
 use super::{
-    commands::{Adopt, Resume},
+    commands::{Adopt, Resume, WorkflowStatus},
     entry::{Entry, EntryKind, StepOutcome},
     record::{Action, REFUSED, Record, Recorded, StepError, StepResult},
 };
@@ -290,12 +290,12 @@ fn input_json(schemas: &StoredSchemas, kind: &str, call: &Call) -> Rendered {
 /// Renders a workflow's output. Every release has recorded its shape as a part of the reply to
 /// `Status`, so this wraps the output in `WorkflowStatus::Finished`.
 fn output(schemas: &StoredSchemas, kind: &str, reply: &[u8]) -> Rendered {
-    const FINISHED: u8 = 2;
     let ((_, version), value): ((&str, u16), _) =
         postcard::take_from_bytes(reply).map_err(malformed)?;
     // An output that is empty or stored as JSON needs no shape.
     Shape::of::<()>().reply_to_json(value).or_else(|_| {
-        let tag = postcard::to_stdvec(&("status", version, FINISHED)).map_err(malformed)?;
+        let tag = ("status", version, WorkflowStatus::Finished(()));
+        let tag = postcard::to_stdvec(&tag).map_err(malformed)?;
         let mut status = schemas.reply_json(kind, &[&tag[..], value].concat())?;
         Ok(status.get_mut("Finished").map(Value::take).unwrap_or_default())
     })

@@ -1,6 +1,6 @@
 //! The reminders, deliveries and cancellations that a run asks of its entity.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use duractor_journal::{EntityId, Tenant, Timestamp};
 
@@ -28,14 +28,20 @@ fn with_call(command: &impl Command, request: impl FnOnce(Call) -> SystemRequest
     Call::of(command).map_or_else(|error| SystemRequest::Invalid(AskError::Codec(error)), request)
 }
 
-fn remind(name: &str, when: When, command: &impl Command) -> SystemRequest {
-    with_call(command, |call| SystemRequest::Remind { name: name.into(), when, every_ms: 0, call })
+fn remind(name: &str, (when, every_ms): (When, u64), command: &impl Command) -> SystemRequest {
+    with_call(command, |call| SystemRequest::Remind { name: name.into(), when, every_ms, call })
 }
 
-/// Sets or cancels the reminder for the run's next turn.
+/// Sets the reminder for a turn that does not wait for a sleep. That turn replaces the reminder, but
+/// only a repeating one follows a clock that steps back.
+pub(super) fn resume_after(delay: Duration) -> SystemRequest {
+    remind(RESUME, (When::After(delay.as_millis() as u64), 1_000), &Resume)
+}
+
+/// Sets or cancels the reminder for the end of the run's first sleep.
 pub(super) fn resume(due: Option<Timestamp>) -> SystemRequest {
     match due {
-        Some(due) => remind(RESUME, When::At(due), &Resume),
+        Some(due) => remind(RESUME, (When::At(due), 0), &Resume),
         None => SystemRequest::CancelReminder { name: RESUME.to_owned() },
     }
 }
@@ -59,7 +65,7 @@ pub(super) fn answer(parent: &EntityId, number: u64, result: StepResult) -> Syst
 pub(super) fn ending(code: Code, parent: Option<Parent>, result: StepResult) -> Vec<SystemRequest> {
     let answer = parent.map(|parent| answer(&parent.id, parent.number, result));
     let after = code.retention.map(|it| it.as_millis().try_into().unwrap_or(u64::MAX));
-    let expire = after.map(|after| remind(EXPIRE, When::After(after), &Expire));
+    let expire = after.map(|after| remind(EXPIRE, (When::After(after), 0), &Expire));
     [Some(resume(None)), answer, expire].into_iter().flatten().collect()
 }
 

@@ -4,7 +4,6 @@
 use std::{borrow::Cow, mem, time::Duration};
 
 use bytes::Bytes;
-use duractor_journal::Timestamp;
 
 use super::{
     commands::{Adopt, Answered, CancelChild},
@@ -23,6 +22,7 @@ use crate::{
         context::Context,
         erased::Events,
         erased_effect::ErasedEffect,
+        error::AskError,
         system_state::{AssignedNumbers, SystemRequest, Then, activities::CallKey},
     },
 };
@@ -50,6 +50,8 @@ pub(super) struct Turn<'a> {
     cancellations: Vec<SystemRequest>,
     numbers: AssignedNumbers,
     has_continued: bool,
+    /// Whether some member's release could not read the new records.
+    needs_upgrade: bool,
 }
 
 impl<'a> Turn<'a> {
@@ -68,6 +70,7 @@ impl<'a> Turn<'a> {
             cancellations: Vec::new(),
             numbers: context.numbers,
             has_continued: false,
+            needs_upgrade: false,
         };
         if history.must_restart {
             turn.restart();
@@ -188,6 +191,7 @@ impl<'a> Turn<'a> {
         let (at, seed) = (self.context.now(), self.key("", 0));
         let (version, input) = (call.version, call.payload);
         self.has_continued = true;
+        self.needs_upgrade |= !self.replay.ledger.is_revised;
         self.replace_history(Record::Continued { at, version, input, seed, consumed });
     }
 
@@ -220,6 +224,8 @@ impl<'a> Turn<'a> {
         if self.replay.ledger.seed.is_some() {
             what.digest = input;
         }
+        let is_new_kind = matches!(work, Work::Child(..) | Work::Refused);
+        self.needs_upgrade |= is_new_kind && !self.replay.ledger.is_revised;
         let then = || Some(Then { command: Answered::NAME.into(), version: Answered::VERSION });
         let number = match work {
             Work::Call(input) => {
@@ -255,13 +261,16 @@ impl<'a> Turn<'a> {
         self.records.push(record);
     }
 
-    /// Returns when the run needs its next turn.
-    fn next_due(&self) -> Option<Timestamp> {
+    /// Returns the request for the run's next turn.
+    fn next_turn(&self) -> SystemRequest {
         let mut execution = self.replay.execution();
         let has_work = execution.end.is_some()
             || !execution.cancelling.is_empty()
             || !self.replay.ledger.refused.is_empty();
-        has_work.then(|| self.context.now()).or(execution.waits.next_sleep().map(|(due, _)| due))
+        match has_work {
+            true => requests::resume_after(Duration::ZERO),
+            false => requests::resume(execution.waits.next_sleep().map(|(due, _)| due)),
+        }
     }
 
     pub(super) fn finish(mut self) -> ErasedEffect {
@@ -278,10 +287,15 @@ impl<'a> Turn<'a> {
             if self.replay.ledger.is_revised && self.unhandled > 0 {
                 self.records.push(Record::Stalled { records: self.unhandled as u32 });
             }
-            self.requests.push(requests::resume(Some(self.context.now().plus(FAULT_DELAY))));
+            self.requests.push(requests::resume_after(FAULT_DELAY));
         } else {
             self.record_work();
-            self.requests.push(requests::resume(self.next_due()));
+            self.requests.push(self.next_turn());
+        }
+        if self.needs_upgrade {
+            let error = AskError::needs_level(REVISED_LEVEL, self.context.level);
+            let requests = vec![SystemRequest::Invalid(error)];
+            return ErasedEffect { requests, ..ErasedEffect::default() };
         }
         let Self { history, replay, records, mut requests, cancellations, .. } = self;
         if let Cow::Borrowed(history) = history

@@ -1,5 +1,6 @@
 //! Workflows. This file has the activities, and a workflow whose code each test supplies.
 
+mod clock_steps;
 mod cost;
 mod endings;
 mod processes;

@@ -196,8 +196,13 @@ fn released_history_keeps_the_answers_of_its_patches() {
 #[test]
 fn only_released_records_are_written_until_every_member_has_level_8() {
     let sim = Sim::new(|node, _: &World| {
-        deploy(async |flow, _| {
-            flow.set_progress::<Job>(&1);
+        deploy(async |flow, input| {
+            match input {
+                1 => return flow.continue_as_new(Job(3)).await,
+                2 => return flow.sleep(secs(1)).then(|_| flow.child("child", Job(3))).await?,
+                3 => return Ok(vec![3]),
+                _ => flow.set_progress::<Job>(&1),
+            }
             let receipt = flow.call(charge(12)).await?;
             Ok(vec![receipt, flow.signal_within::<Note>(DAY).await?.0, flow.call(Work(1)).await?])
         });
@@ -235,10 +240,20 @@ fn only_released_records_are_written_until_every_member_has_level_8() {
         world.advance(secs(1)).await;
         assert_eq!(names().await, ["started", "step-began", "step-ended", "step-began"]);
 
+        let [continued, parent] = ["2", "3"].map(|key| leader.entity::<Run<Job>>(key).unwrap());
+        let error = continued.ask(Start(Job(1))).await.unwrap_err().to_string();
+        assert!(error.contains("needs cluster level 8"), "{error}");
+        parent.ask(Start(Job(2))).await.unwrap();
+        world.advance(secs(20)).await;
+        assert_eq!(parent.ask(Status::default()).await.unwrap(), WorkflowStatus::Running);
+
         world.restart(3);
         world.until("the upgrade", secs(30), async || leader.check_level(8).is_ok()).await;
         world.ask::<Run<Job>, _>("1", Signal(Note(7))).await.unwrap();
         assert_eq!(output_of(&run).await, Ok(vec![1, 7, 1]));
         assert_eq!(names().await[4..7], ["revised", "signalled", "step-taken"]);
+        assert!(continued.ask(Start(Job(1))).await.unwrap());
+        assert_eq!(output_of(&continued).await, Ok(vec![3]));
+        assert_eq!(output_of(&parent).await, Ok(vec![3]));
     });
 }
