@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use crate::{
     access::Operation,
     endpoint::{Call, Endpoint, wait_ms},
-    problem::Problem,
+    problem::{Code, Problem},
 };
 
 /// Returns the endpoint that starts a workflow, unless its input or output has no shape.
@@ -71,26 +71,32 @@ async fn start_and_wait<W: Workflow>(
     let _permit = wait_ms.filter(|ms| *ms > 0).map(|_| call.watch_permit()).transpose()?;
     let is_new = call.ask::<Run<W>, Start<W>>(&input).await?;
     let Some(wait_ms) = wait_ms else { return Ok(call.context.respond(is_new.into())) };
-    await_status::<W>(&call, wait_ms, &status).await.map_err(Problem::maybe_executed)
+    let reply = match await_status::<W>(&call, wait_ms).await {
+        Ok(WorkflowStatus::NotStarted) => {
+            let detail =
+                "the run was started, but has been deleted with its output; do not repeat it";
+            Err(Problem::new(Code::AlreadyExecuted, detail))
+        }
+        found => found.and_then(|found| call.reply(&status, &found)),
+    };
+    reply.map_err(Problem::maybe_executed)
 }
 
 async fn read_status<W: Workflow>(call: Call, form: Arc<JsonForm>) -> Result<Response, Problem> {
     let wait_ms = wait_ms(&call.caller)?.unwrap_or(0);
     let _permit = (wait_ms > 0).then(|| call.watch_permit()).transpose()?;
-    await_status::<W>(&call, wait_ms, &form).await
+    let status = await_status::<W>(&call, wait_ms).await?;
+    call.reply(&form, &status)
 }
 
 async fn await_status<W: Workflow>(
     call: &Call,
     wait_ms: u64,
-    form: &JsonForm,
-) -> Result<Response, Problem> {
+) -> Result<WorkflowStatus<W::Reply>, Problem> {
     let run = call.entity::<Run<W>>()?;
     if wait_ms > 0 {
         match select(pin!(run.result()), pin!(call.end_of_wait(wait_ms))).await {
-            Either::Left((Ok(output), _)) => {
-                return call.reply(form, &WorkflowStatus::Finished(output));
-            }
+            Either::Left((Ok(output), _)) => return Ok(WorkflowStatus::Finished(output)),
             Either::Left((Err(WorkflowError::Quarantined(reason)), _)) => {
                 return Err(Problem::quarantined(&reason));
             }
@@ -99,8 +105,7 @@ async fn await_status<W: Workflow>(
         }
     }
     let (metadata, timeout) = (call.metadata.clone(), call.context.limits.timeout);
-    let status = run.ask(Status::<W>::default(), None, metadata, timeout).await;
-    call.reply(form, &status.map_err(Problem::of_read)?)
+    run.ask(Status::<W>::default(), None, metadata, timeout).await.map_err(Problem::of_read)
 }
 
 async fn read_progress<W: Progress>(call: Call, form: Arc<JsonForm>) -> Result<Response, Problem> {

@@ -3,7 +3,7 @@
 use duractor::{
     entities::Metadata,
     prelude::*,
-    workflow::{Flow, Progress, Workflow},
+    workflow::{Flow, Progress, Run, Workflow},
 };
 use duractor_gateway::{Access, Denied, Gateway, Limits, Operation};
 use serde_json::json;
@@ -88,6 +88,18 @@ async fn start_can_wait_for_the_output() {
     );
     assert_eq!(status.json, json!({ "Finished": "ada approved it" }));
     assert_eq!(api.post("/review/2/start?wait_ms=0", &[], INPUT).await.json, status.json);
+}
+
+#[tokio::test]
+async fn repeated_start_does_not_report_a_deleted_run_as_not_started() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::builder(dir.path()).workflow::<Review>().start().await.unwrap();
+    let api = Api::serve(Gateway::new(node.clone(), authorize).workflow::<Review>()).await;
+    let start = || api.post("/review/1/start?wait_ms=10", &[("idempotency-key", "17")], INPUT);
+    assert_eq!(start().await.json, "Running");
+    node.entity::<Run<Review>>("1").unwrap().delete().await.unwrap();
+    let reply = start().await;
+    assert_eq!((reply.status, reply.problem().1), (409, "already-executed"));
 }
 
 #[tokio::test]
