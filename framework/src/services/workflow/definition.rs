@@ -92,9 +92,10 @@ pub trait Progress: Workflow {
 impl Flow {
     /// Starts another workflow under this key, in the same tenant, and returns its output.
     ///
-    /// A [cancellation](super::Cancel) is passed on to the children whose steps exist at that time,
-    /// outside a [`shield`](Self::shield). Otherwise a child continues whatever happens to its
-    /// parent.
+    /// A [cancellation](super::Cancel) is passed on to the children that are running at that time,
+    /// even if their steps were dropped. It does not reach those in a [`shield`](Self::shield), or
+    /// from before a [continuation](Self::continue_as_new). Otherwise a child continues whatever
+    /// happens to its parent.
     ///
     /// The step fails with [`AlreadyStarted`](super::StepError::AlreadyStarted),
     /// [`ChildTerminated`](super::StepError::ChildTerminated) or

@@ -11,7 +11,7 @@ use duractor_journal::{EntityId, Timestamp};
 use super::{
     record::{Action, Record, StepError},
     steps::{Fault, MAX_STEPS, MAX_STEPS_TO_END, Planned, Steps, Work},
-    waits::{Source, Waits},
+    waits::{Wait, Waits},
 };
 use crate::entity::system_state::Call;
 
@@ -37,6 +37,8 @@ pub(super) struct Execution {
     /// The children without a result, and the steps of those that have yet to be cancelled.
     pub(super) children: BTreeMap<u32, EntityId>,
     pub(super) cancelling: BTreeSet<u32>,
+    /// The children whose futures were dropped in a shield.
+    detached: BTreeSet<u32>,
     /// The progress value that has yet to be recorded.
     pub(super) progress: Option<String>,
     pub(super) end: Option<End>,
@@ -56,6 +58,7 @@ impl Execution {
             knows_limit: false,
             children: BTreeMap::new(),
             cancelling: BTreeSet::new(),
+            detached: BTreeSet::new(),
             progress: None,
             end: None,
             fault: None,
@@ -82,7 +85,9 @@ impl Execution {
             return (step, Some(recorded.number));
         }
         let is_ending = self.knows_limit || self.is_shielded || self.waits.is_cancelled();
-        if step as usize > MAX_STEPS && action.has_result() && !is_ending {
+        // A failed timeout would abandon the work that it guards, as if that had not been executed.
+        let is_timeout = || action == Action::Sleep && self.steps.has_new_work();
+        if step as usize > MAX_STEPS && action.has_result() && !is_ending && !is_timeout() {
             planned.work = Work::Refused;
         }
         if self.fault.is_none() {
@@ -99,6 +104,12 @@ impl Execution {
         self.cancelling.extend(self.children.contains_key(&step).then_some(step));
     }
 
+    /// Removes a future that was dropped.
+    pub(super) fn drop_wait(&mut self, id: u32) {
+        let step = self.waits.remove(id).and_then(|wait| wait.shielded_step());
+        self.detached.extend(step.filter(|step| self.children.contains_key(step)));
+    }
+
     /// Makes a record visible to the function, which awaits the `signals`.
     pub(super) fn receive(&mut self, record: &Record, signals: &[&'static str]) {
         match record {
@@ -112,11 +123,9 @@ impl Execution {
             Record::Cancelled { at } => {
                 self.count(*at);
                 self.waits.cancel();
-                let waits = self.waits.iter().filter(|wait| !wait.is_shielded);
-                self.cancelling.extend(waits.filter_map(|wait| match wait.source {
-                    Source::Step(step) => self.children.contains_key(&step).then_some(step),
-                    _ => None,
-                }));
+                let mut shielded = self.detached.clone();
+                shielded.extend(self.waits.iter().filter_map(Wait::shielded_step));
+                self.cancelling.extend(self.children.keys().filter(|it| !shielded.contains(it)));
             }
             Record::Ended { at, step, result } => {
                 self.count(*at);

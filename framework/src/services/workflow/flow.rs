@@ -31,6 +31,22 @@ use crate::{
 
 type Undo = Box<dyn FnOnce(&Flow) -> LocalBoxFuture<'static, Result<(), StepError>>>;
 
+/// A rollback in progress. If it is dropped, its rest becomes a compensation.
+struct Rollback<'a> {
+    flow: &'a Flow,
+    rest: Option<LocalBoxFuture<'static, Result<(), StepError>>>,
+}
+
+impl Drop for Rollback<'_> {
+    fn drop(&mut self) {
+        // The history of an earlier release has no steps for the rest.
+        let is_revised = self.flow.execution.borrow().is_revised;
+        if let Some(rest) = self.rest.take().filter(|_| is_revised) {
+            self.flow.undo.borrow_mut().push(Box::new(|_| rest));
+        }
+    }
+}
+
 /// A command, and the digest of its value.
 type Input = Result<(Call, u64), String>;
 
@@ -240,18 +256,25 @@ impl Flow {
 
     /// Runs the compensations one after another, the newest first, in a [`shield`](Self::shield).
     ///
+    /// Dropping the future pauses the compensations, and the next call continues them.
+    ///
     /// # Errors
     ///
     /// Returns the first failure. The other compensations still run.
     pub async fn rollback(&self) -> Result<(), StepError> {
-        let undo_all = async {
+        let (flow, all) = (self.clone(), self.undo.take());
+        let undo_all = async move {
             let mut result = Ok(());
-            for undo in self.undo.take().into_iter().rev() {
-                result = result.and(undo(self).await);
+            for undo in all.into_iter().rev() {
+                result = result.and(undo(&flow).await);
             }
             result
         };
-        self.shield_if(|execution| execution.is_revised, undo_all).await
+        let mut rollback = Rollback { flow: self, rest: None };
+        let rest = rollback.rest.insert(undo_all.boxed_local());
+        let result = self.shield_if(|execution| execution.is_revised, rest).await;
+        rollback.rest = None;
+        result
     }
 
     /// Returns `false` in a run that had already gone past this point before the code had this

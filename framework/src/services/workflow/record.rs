@@ -40,8 +40,8 @@ pub enum StepError {
     /// The child workflow was not started, because another run has its key.
     #[error("another run has the key of the child workflow")]
     AlreadyStarted,
-    /// An operator has terminated the child workflow, for this reason. A child that was deleted
-    /// while it ran fails in this way once it is cancelled.
+    /// An operator has terminated the child workflow, for this reason. A child that was deleted or
+    /// erased while it ran fails in this way once it is cancelled.
     #[error("the child workflow was terminated: {0}")]
     ChildTerminated(String),
 }

@@ -187,7 +187,10 @@ impl Drop for Replay {
     fn drop(&mut self) {
         // A compensation can hold the flow that holds it. The application's destructors must not
         // fail the command of another run.
-        let parts = AssertUnwindSafe((self.function.take(), self.flow.undo.take()));
-        let _ = catch_unwind(move || drop(parts));
+        let _ = catch_unwind(AssertUnwindSafe(|| self.function = None));
+        // Dropping a rollback adds a compensation.
+        while !self.flow.undo.borrow().is_empty() {
+            let _ = catch_unwind(AssertUnwindSafe(|| drop(self.flow.undo.take())));
+        }
     }
 }

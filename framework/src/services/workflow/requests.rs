@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use duractor_journal::{EntityId, Tenant, Timestamp};
 
 use super::{
-    commands::{ChildEnded, Expire, Resume},
+    commands::{Answered, ChildEnded, Expire, Resume},
     history::{History, Parent},
     record::{StepError, StepResult},
     replay::Code,
@@ -48,6 +48,11 @@ pub(super) fn resume(due: Option<Timestamp>) -> SystemRequest {
 
 pub(super) fn deliver(to: EntityId, command: &impl Command, then: Option<Then>) -> SystemRequest {
     with_call(command, |call| SystemRequest::Deliver { to, call, then })
+}
+
+/// Asks for the outcome of a delivery.
+pub(super) fn then() -> Option<Then> {
+    Some(Then { command: Answered::NAME.into(), version: Answered::VERSION })
 }
 
 pub(super) fn cancel_call(number: u64) -> SystemRequest {

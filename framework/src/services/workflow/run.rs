@@ -35,6 +35,7 @@ use crate::{
         settings::EntitySettings,
         system_state::{Call, Origin, SystemRequest},
     },
+    net::framing::short,
 };
 
 /// The entity that stores one run of the workflow `W`: `node.entity::<Run<W>>(key)`.
@@ -215,7 +216,9 @@ impl<W: Workflow, A: Command> Handle<Finished<A>> for Run<W> {
 
 impl<W: Workflow> Handle<Answered> for Run<W> {
     fn handle(&self, history: &History, it: Answered, context: &Context) -> Effect<Self, ()> {
-        let Answered(_, number, result) = it;
+        let Answered(by, number, result) = it;
+        let is_erased = |reason: &String| *reason == short(AskError::Erased { entity: by.clone() });
+        let is_erased = result.as_ref().is_err_and(is_erased);
         let result = match result {
             Ok(reply) if reply.is_empty() || reply.len() > MAX_VALUE_BYTES => {
                 Err(StepError::ReplyLost)
@@ -228,6 +231,9 @@ impl<W: Workflow> Handle<Answered> for Run<W> {
                 turn.end_step((Action::Child, number), result.clone());
             }
             turn.end_step((Action::Ask, number), result);
+            if is_erased {
+                turn.lose_child(&by);
+            }
         })
     }
 }

@@ -93,6 +93,6 @@ impl<T> Future for Step<T> {
 
 impl<T> Drop for Step<T> {
     fn drop(&mut self) {
-        self.execution.borrow_mut().waits.remove(self.wait);
+        self.execution.borrow_mut().drop_wait(self.wait);
     }
 }

@@ -169,6 +169,13 @@ impl Steps {
         !self.new.is_empty()
     }
 
+    /// Returns whether a new step is a call, a command or a child that will be executed.
+    pub(super) fn has_new_work(&self) -> bool {
+        self.new
+            .iter()
+            .any(|(_, it)| matches!(it.work, Work::Call(_) | Work::Ask(..) | Work::Child(..)))
+    }
+
     /// Returns whether the batch of the new steps has room for those of another event.
     pub(super) fn has_room(&self) -> bool {
         self.new.len() < MAX_NEW_STEPS / 4 && self.new_bytes < MAX_VALUE_BYTES

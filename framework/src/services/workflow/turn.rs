@@ -4,27 +4,25 @@
 use std::{borrow::Cow, mem, time::Duration};
 
 use bytes::Bytes;
+use duractor_journal::EntityId;
 
 use super::{
-    commands::{Adopt, Answered, CancelChild},
+    commands::{Adopt, CancelChild},
     execution::End,
     history::{self, History},
     metrics::count_on_commit,
     record::{Action, REFUSED, Record, Recorded, StepError, StepResult},
     replay::{Code, Replay},
-    requests::{self, cancel_call, deliver},
+    requests::{self, cancel_call, deliver, then},
     steps::{Planned, Work},
     suspended,
 };
-use crate::{
-    codec::command::Command,
-    entity::{
-        context::Context,
-        erased::Events,
-        erased_effect::ErasedEffect,
-        error::AskError,
-        system_state::{AssignedNumbers, SystemRequest, Then, activities::CallKey},
-    },
+use crate::entity::{
+    context::Context,
+    erased::Events,
+    erased_effect::ErasedEffect,
+    error::AskError,
+    system_state::{AssignedNumbers, SystemRequest, activities::CallKey},
 };
 
 /// The cluster level from which every member can replay a revised run.
@@ -140,6 +138,16 @@ impl<'a> Turn<'a> {
         }
     }
 
+    /// Ends the step of a child that can no longer send its result.
+    pub(super) fn lose_child(&mut self, child: &EntityId) {
+        let is_it = |it: &EntityId| (it.kind(), it.key()) == (child.kind(), child.local_key());
+        let step = self.replay.execution().children.iter().find(|it| is_it(it.1)).map(|it| *it.0);
+        if let Some(step) = step {
+            let result = Err(StepError::ChildTerminated("it was erased".to_owned()));
+            self.feed(Record::Ended { at: self.context.now(), step, result });
+        }
+    }
+
     /// Applies the records so far to a copy of the history, and runs the function on that.
     fn replace_history(&mut self, record: Record) {
         let is_new = matches!(record, Record::Continued { .. });
@@ -208,7 +216,7 @@ impl<'a> Turn<'a> {
             let Some(step) = execution.cancelling.pop_first() else { break };
             let child = execution.children.get(&step).cloned().zip(self.replay.ledger.number(step));
             if let Some((child, number)) = child {
-                self.requests.push(deliver(child, &CancelChild(number), None));
+                self.requests.push(deliver(child, &CancelChild(number), then()));
                 self.numbers.delivery += 1;
             }
             self.records.push(Record::ChildCancelled { step });
@@ -226,7 +234,6 @@ impl<'a> Turn<'a> {
         }
         let is_new_kind = matches!(work, Work::Child(..) | Work::Refused);
         self.needs_upgrade |= is_new_kind && !self.replay.ledger.is_revised;
-        let then = || Some(Then { command: Answered::NAME.into(), version: Answered::VERSION });
         let number = match work {
             Work::Call(input) => {
                 let key = Some(self.key(&what.name, what.digest));

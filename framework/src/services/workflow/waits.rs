@@ -76,6 +76,11 @@ impl Wait {
         cancellation.into_iter().chain([self.source])
     }
 
+    pub(super) fn shielded_step(&self) -> Option<u32> {
+        let Source::Step(step) = self.source else { return None };
+        self.is_shielded.then_some(step)
+    }
+
     fn sleep(&self) -> Option<(Timestamp, u32)> {
         let Source::Step(step) = self.source else { return None };
         Some((self.due?, step))

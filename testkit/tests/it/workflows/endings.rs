@@ -60,6 +60,42 @@ fn run_at_the_step_limit_can_be_cancelled_and_compensated() {
 }
 
 #[test]
+fn timeout_at_the_step_limit_does_not_hide_an_executed_call() {
+    deploy(async |flow, _| {
+        for patches in [999, 999, 999, 999, 998] {
+            assert!((0..patches).all(|_| flow.patched("step")));
+            flow.sleep(millis(1)).await?;
+        }
+        let last = flow.timeout(DAY, flow.call(Work(7))).await??;
+        let refused = flow.timeout(DAY, flow.call(Work(8))).await;
+        assert_eq!(refused, Ok(Err(StepError::LimitReached)));
+        Ok(vec![last])
+    });
+    on_host(async |host| {
+        host.send(Start(Job(0))).await;
+        assert_eq!((host.output().await, host.calls.inputs()), (Ok(vec![7]), vec![7]));
+    });
+}
+
+#[test]
+fn rollback_that_was_dropped_is_continued_by_the_next() {
+    deploy(async |flow, _| {
+        flow.on_rollback(|flow| flow.call(Work(12)));
+        refund_after_a_sleep(&flow);
+        assert_eq!(flow.timeout(secs(2), flow.rollback()).await, Err(StepError::TimedOut));
+        flow.signal::<Note>().await?;
+        flow.rollback().await.map(|()| vec![])
+    });
+    in_both_modes(async |mut host| {
+        host.send(Start(Job(0))).await;
+        sleep(secs(8)).await;
+        host.crash().await;
+        host.send(Signal(Note(1))).await;
+        assert_eq!((host.output().await, host.calls.inputs()), (Ok(vec![]), vec![11, 12]));
+    });
+}
+
+#[test]
 fn result_fails_if_the_run_becomes_or_is_quarantined() {
     deploy(async |flow, _| Ok(vec![1 / flow.signal::<Note>().await?.0]));
     on_host(async |mut host| {

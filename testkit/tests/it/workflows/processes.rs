@@ -126,3 +126,38 @@ fn parent_learns_that_its_child_was_terminated() {
         assert_eq!(host.output().await, Err(StepError::ChildTerminated("a test".into())));
     });
 }
+
+#[test]
+fn cancellation_reaches_a_child_whose_step_was_dropped_outside_a_shield() {
+    deploy(async |flow, input| {
+        if input > 0 {
+            return flow.sleep(secs(5)).await.map(|()| vec![input]);
+        }
+        assert!(flow.timeout(secs(1), flow.child("a", Job(1))).await.is_err());
+        flow.shield(async { drop(flow.child("b", Job(2))) }).await;
+        flow.sleep(DAY).await.map(|()| vec![])
+    });
+    in_both_modes(async |mut host| {
+        host.send(Start(Job(0))).await;
+        sleep(secs(1)).await;
+        host.crash().await;
+        host.send(Cancel).await;
+        assert_eq!(output_of(&host.run("a")).await, Err(StepError::Cancelled));
+        assert_eq!(output_of(&host.run("b")).await, Ok(vec![2]));
+    });
+}
+
+#[test]
+fn parent_of_an_erased_child_ends_when_it_is_cancelled() {
+    deploy_family();
+    in_both_modes(async |host| {
+        let run = |key| host.node.tenant(Tenant::new("acme").unwrap()).entity::<Run<Job>>(key);
+        let (parent, child) = (run("1").unwrap(), run("child").unwrap());
+        parent.ask(Start(Job(0))).await.unwrap();
+        sleep(secs(1)).await;
+        child.erase().await.unwrap();
+        parent.ask(Cancel).await.unwrap();
+        let erased = StepError::ChildTerminated("it was erased".into());
+        assert_eq!(output_of(&parent).await, Err(erased));
+    });
+}
