@@ -8,12 +8,7 @@ use std::{
 use super::{commands::Resume, record::Record};
 use crate::{
     codec::{catalog::Subject, command::Command},
-    entity::{
-        context::SideEffectContext,
-        erased_effect::{PostCommit, SideEffect},
-    },
     runtime::{
-        mailbox::EntityRegistry,
         metrics::{
             collect::Collected,
             names::{self, Name},
@@ -34,7 +29,7 @@ const COUNTERS: [Name; 4] = [
 struct Counts(BTreeMap<String, [AtomicU64; COUNTERS.len()]>);
 
 /// Returns the index of the counter that a record increments.
-fn counter(record: &Record) -> Option<usize> {
+pub(super) fn counter(record: &Record) -> Option<usize> {
     match record {
         Record::Started { .. } => Some(0),
         Record::Continued { .. } => Some(1),
@@ -68,28 +63,7 @@ fn collect(out: &mut Collected, shared: &NodeContext) {
 
 /// Counts a record that is committed.
 pub(super) fn count(shared: &NodeContext, kind: &str, record: &Record) {
-    counter(record).into_iter().for_each(|counter| increment(shared, kind, counter));
-}
-
-/// Returns the actions that count these records once they are committed.
-pub(super) fn count_on_commit(records: &[Record]) -> PostCommit {
-    let mut after = PostCommit::default();
-    for counter in records.iter().filter_map(counter) {
-        after.side(SideEffect::Call(Box::new(move |context: &SideEffectContext| {
-            let kinds = context.kinds.upgrade();
-            // Every registry has the node's context.
-            let any = kinds.as_ref().and_then(|kinds| kinds.values().next());
-            if let Some(registry) = any.and_then(|it| it.downcast_ref::<EntityRegistry>()) {
-                increment(&registry.shared, context.entity.kind(), counter);
-            }
-            Ok(())
-        })));
-    }
-    after
-}
-
-fn increment(shared: &NodeContext, kind: &str, counter: usize) {
-    if let Some(counts) = shared.state::<Counts>().0.get(kind) {
+    if let Some((counter, counts)) = counter(record).zip(shared.state::<Counts>().0.get(kind)) {
         counts[counter].fetch_add(1, Relaxed);
     }
 }

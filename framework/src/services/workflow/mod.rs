@@ -9,6 +9,7 @@
 
 mod command_set;
 mod commands;
+mod committed;
 mod definition;
 mod entry;
 mod execution;
@@ -30,6 +31,7 @@ mod steps;
 mod suspended;
 mod timeline;
 mod turn;
+mod waiters;
 mod waits;
 
 pub(crate) use self::{

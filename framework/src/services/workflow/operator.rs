@@ -7,9 +7,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     commands::{Resume, Terminate},
+    committed::committed,
     metrics,
     record::Record,
     runs,
+    waiters::{self, Waiters},
 };
 use crate::{
     Command,
@@ -79,6 +81,8 @@ impl Service for WorkflowService {
         node.command(ClientAccess::Denied, RateLimit::Counted, change);
         node.command(ClientAccess::Denied, RateLimit::Counted, runs::list);
         node.command(ClientAccess::Denied, RateLimit::Counted, runs::describe);
+        node.command(ClientAccess::Denied, RateLimit::Exempt, waiters::answer);
+        node.state(Waiters::default());
         metrics::declare(node);
     }
 }
@@ -104,7 +108,7 @@ async fn change(inbound: Inbound<Change>) -> Result<bool, AskError> {
         return done;
     }
     append_to_quarantined(&shared, shard, &entity, &record).await?;
-    metrics::count(&shared, entity.kind(), &record);
+    committed(&shared, &entity, &record);
     kind.release(&entity);
     dispatch::ask(&shared, &entity, &Resume, tries).await?;
     // After another fault, this recovers the entity and finds it quarantined.

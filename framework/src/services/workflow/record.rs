@@ -11,6 +11,8 @@ use crate::{
     entity::{activity_result::ActivityFailure, system_state::activities::CallKey},
 };
 
+/// The cluster level from which every member can replay a revised run.
+pub(super) const REVISED_LEVEL: u16 = 8;
 /// The most bytes in an input, a reply or a progress value. It fits in one event.
 pub(super) const MAX_VALUE_BYTES: usize = 1_000_000;
 

@@ -11,6 +11,7 @@ use super::{
     history::History,
     record::Record,
     run::Run,
+    waiters,
 };
 use crate::{
     codec::{CodecError, command::decode_reply},
@@ -55,6 +56,9 @@ impl<W: Workflow> EntityRef<Run<W>> {
     /// Returns [`WorkflowError`] if the workflow was terminated, deleted or quarantined, or if a
     /// [`watch`](Self::watch) of it fails.
     pub async fn result(&self) -> Result<W::Reply, WorkflowError> {
+        if let Some(end) = waiters::ask(&self.kind.shared, &self.id).await {
+            return output::<W>(end);
+        }
         result::<W, _>(Arc::new(self.clone()), || self.ask(Status::default()).into_future()).await
     }
 }
@@ -98,6 +102,15 @@ where
     }
 }
 
+fn failed(error: AskError) -> WorkflowError {
+    WorkflowError::Watch(QueryError::Failed(error))
+}
+
+fn output<W: Workflow>(end: Result<Bytes, String>) -> Result<W::Reply, WorkflowError> {
+    let reply = end.map_err(WorkflowError::Terminated)?;
+    decode_reply::<W>(&reply).map_err(AskError::Codec).map_err(failed)
+}
+
 async fn wait<W: Workflow, F>(
     run: &Arc<dyn Connection>,
     status: &impl Fn() -> F,
@@ -105,11 +118,7 @@ async fn wait<W: Workflow, F>(
 where
     F: Future<Output = Result<WorkflowStatus<W::Reply>, AskError>>,
 {
-    let failed = |error| WorkflowError::Watch(QueryError::Failed(error));
-    let output = |end: Result<Bytes, String>| {
-        let reply = end.map_err(WorkflowError::Terminated)?;
-        decode_reply::<W>(&reply).map_err(AskError::Codec).map_err(failed)
-    };
+    let output = output::<W>;
     let mut changes = Watch::named::<Run<W>>(run.clone(), ENDINGS).starting_now().started().await?;
     let is_running = match status().await {
         Ok(WorkflowStatus::Finished(output)) => return Ok(output),

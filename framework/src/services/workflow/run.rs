@@ -9,9 +9,9 @@ use super::{
         Adopt, Answered, Cancel, CancelChild, ChildEnded, Expire, ReadProgress, Resume, Signal,
         Start, Status, Terminate, WorkflowStatus,
     },
+    committed::on_commit,
     definition::Workflow,
     history::History,
-    metrics::count_on_commit,
     record::{Action, MAX_VALUE_BYTES, Record, StepError},
     replay::Code,
     requests::{answer, termination},
@@ -87,7 +87,7 @@ impl<W: Workflow> EventSourced for Run<W> {
 
 impl<W: Workflow> Run<W> {
     fn effect<R>(records: Vec<Record>, requests: Vec<SystemRequest>, reply: R) -> Effect<Self, R> {
-        let (after, events) = (count_on_commit(&records), Events::many(records));
+        let (after, events) = (on_commit(&records), Events::many(records));
         let effect = ErasedEffect { events, requests, after, ..ErasedEffect::default() };
         Effect { effect, reply: ReplySource::Ready(reply) }
     }

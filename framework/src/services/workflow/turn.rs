@@ -8,10 +8,10 @@ use duractor_journal::EntityId;
 
 use super::{
     commands::{Adopt, CancelChild},
+    committed::on_commit,
     execution::End,
     history::{self, History},
-    metrics::count_on_commit,
-    record::{Action, REFUSED, Record, Recorded, StepError, StepResult},
+    record::{Action, REFUSED, REVISED_LEVEL, Record, Recorded, StepError, StepResult},
     replay::{Code, Replay},
     requests::{self, cancel_call, deliver, then},
     steps::{Planned, Work},
@@ -25,8 +25,6 @@ use crate::entity::{
     system_state::{AssignedNumbers, SystemRequest, activities::CallKey},
 };
 
-/// The cluster level from which every member can replay a revised run.
-const REVISED_LEVEL: u16 = 8;
 /// The delay after a fault until the run is recovered, and so quarantined.
 const FAULT_DELAY: Duration = Duration::from_secs(1);
 /// The most sleeps that one turn ends, and the most children that it cancels.
@@ -312,7 +310,7 @@ impl<'a> Turn<'a> {
             suspended::suspend(replay, history, records.clone());
         }
         requests.extend(cancellations);
-        let (after, events) = (count_on_commit(&records), Events::many(records));
+        let (after, events) = (on_commit(&records), Events::many(records));
         ErasedEffect { events, requests, after, passivate: is_faulty, ..ErasedEffect::default() }
     }
 }

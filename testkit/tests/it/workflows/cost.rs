@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use duractor::testing::take_visits;
+use duractor::{monitoring::Value, testing::take_visits};
 
 use super::*;
 
@@ -83,5 +83,23 @@ fn result_transfers_only_the_output() {
         let bytes = world.traffic(1) - before;
         assert!((1..20_000).contains(&bytes), "{bytes}");
         client.shutdown().await;
+    });
+}
+
+#[test]
+fn only_the_result_of_a_long_run_needs_a_watch() {
+    deploy(async |flow, ms| Ok(vec![flow.call(Work(ms)).await?]));
+    on_host(async |host| {
+        for (key, ms, watched) in [("short", 400, 0.0), ("long", 700, 1.0)] {
+            let run = host.run(key);
+            run.ask(Start(Job(ms))).await.unwrap();
+            let meanwhile = async {
+                sleep(millis(ms - 100)).await;
+                let mut all = host.node.metrics().into_iter();
+                all.find(|it| it.name == "duractor_entities_watched").unwrap().value
+            };
+            let all = tokio::join!(output_of(&run), output_of(&run), meanwhile);
+            assert_eq!(all, (Ok(vec![ms]), Ok(vec![ms]), Value::Gauge(watched)));
+        }
     });
 }
