@@ -118,7 +118,8 @@ mod tests {
                 "duractor.transact",
                 "duractor.follow-tells",
                 "duractor.adopt-wakeups",
-                "duractor.watch"
+                "duractor.watch",
+                "duractor.await-workflow"
             ]
         );
     }

@@ -19,7 +19,8 @@ pub(super) fn committed(shared: &NodeContext, run: &EntityId, record: &Record) {
 /// Returns the actions that follow the commit of these records.
 pub(super) fn on_commit(records: &[Record]) -> PostCommit {
     let mut after = PostCommit::default();
-    for record in records.iter().filter(|record| metrics::counter(record).is_some()).cloned() {
+    for record in records.iter().filter(|record| metrics::counter(record).is_some()) {
+        let record = record.clone();
         after.side(SideEffect::Call(Box::new(move |context: &SideEffectContext| {
             let kinds = context.kinds.upgrade();
             // Every registry has the node's context.
