@@ -15,12 +15,16 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::time::{Instant, sleep};
 
 use super::{
+    controller::lineage_store,
     data_dir::{
         identity::{Identity, Stage},
         mirror_file::MirrorFile,
         set_aside,
     },
-    model::{error::ClusterError, lineage::next_number},
+    model::{
+        error::ClusterError,
+        lineage::{Lineage, next_number},
+    },
     protocol::groups::Groups,
     start::ClusterComponents,
 };
@@ -82,9 +86,9 @@ impl ClusterComponents {
             .await?;
         }
         let kept = self.open.force_single_voter(log.clone(), self.env.clone(), me).await?;
-        let snapshots = self.drop_lost_snapshots(&identity, &kept).await?;
+        let (snapshots, of_site) = self.drop_lost_snapshots(&identity, &kept).await?;
         // The manager records the lineage once this node leads shard 0.
-        let number = |now| next_number(now, 0, Timestamp(0));
+        let number = |now| next_number(now, of_site.map_or(0, |it| it.reached(now)), Timestamp(0));
         let least = number(self.env.clock.now()).or(number(Timestamp(0))).unwrap_or_default();
         let (stored, disk) = (log.clone(), self.env.disk.clone());
         let map = self
@@ -115,18 +119,18 @@ impl ClusterComponents {
     }
 
     /// Deletes snapshots that cover events missing from this node's log. Returns a summary for the
-    /// audit log.
+    /// audit log, and the [site's lineage](lineage_store::of_site), which also needs the open log.
     async fn drop_lost_snapshots(
         &self,
         identity: &Identity,
         kept: &[ShardId],
-    ) -> Result<String, ClusterError> {
+    ) -> Result<(String, Option<Lineage>), ClusterError> {
         let names =
             |disk: &dyn Disk, dir: &Path| disk.list(dir).map_err(|error| file_error(dir, &error));
         // Also match the salvaged copy of a damaged store, which takes the store's name when it is
         // opened.
         if !self.blocking(names).await?.iter().any(|name| name.starts_with(SNAPSHOTS)) {
-            return Ok("no snapshots".into());
+            return Ok(("no snapshots".into(), None));
         }
         let alone = Arc::new(NoPeers(identity.member()));
         let mut replication = Replication::new(alone);
@@ -135,8 +139,12 @@ impl ClusterComponents {
         let groups = self.open.open(log, self.env.clone(), replication).await?;
         let led = self.wait_for_leadership(&*groups, kept).await;
         let dropped = self.drop_lost(&*groups, &led, kept).await;
+        let of_site = match led.contains(&ShardId(0)) {
+            true => lineage_store::of_site(&*groups).await,
+            false => Ok(None),
+        };
         groups.shutdown().await;
-        dropped
+        Ok((dropped?, of_site?))
     }
 
     /// Waits for this node to lead the groups, and returns those that it leads. Only for those does

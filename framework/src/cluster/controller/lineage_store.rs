@@ -8,8 +8,10 @@ use futures_util::TryStreamExt;
 
 use super::mirror::SystemStreams;
 use crate::{
-    cluster::model::lineage::{
-        LINEAGE_KIND, LineageEvent, LineageState, lineage_entity, next_number,
+    cluster::model::{
+        event::in_shard_0,
+        lineage::{LINEAGE_KIND, Lineage, LineageEvent, LineageState, lineage_entity, next_number},
+        site::{SITE_KIND, SiteRecord},
     },
     codec::event::Event,
 };
@@ -23,6 +25,18 @@ pub(crate) async fn read(streams: SystemStreams<'_>) -> Result<LineageState, Jou
         events.map_err(unreadable)?.iter().for_each(|event| state.apply(event));
     }
     Ok(state)
+}
+
+/// Returns the lineage that a change of the primary site has laid over the recorded one, if any. It
+/// can be hours ahead of the clock, and the next recorded lineage must exceed it.
+pub(crate) async fn of_site(journal: &dyn Journal) -> Result<Option<Lineage>, JournalError> {
+    let role = in_shard_0(SITE_KIND, "role@", journal.shard_map().initial()).map_err(unreadable)?;
+    let Some(last) = journal.replay(&role, ReplayRange::ALL).try_concat().await?.pop() else {
+        return Ok(None);
+    };
+    let record: SiteRecord = serde_json::from_slice(&last.event.payload).map_err(unreadable)?;
+    let base = read(SystemStreams::of_replica(journal)).await?.lineage;
+    Ok(record.lineage.map(|own| own.over(base).0))
 }
 
 /// Records the beginning of a lineage, under whichever writer epoch is current. This succeeds only
@@ -70,7 +84,8 @@ pub async fn first_event_of_lineage(
 ) -> Result<EventRecord, JournalError> {
     let entity = entity(journal)?;
     let LineageState { lineage, paused } = read(SystemStreams::of_replica(journal)).await?;
-    let number = next_number(now, highest.0.max(lineage.number()), now);
+    let of_site = of_site(journal).await?.map_or(0, |it| it.reached(now));
+    let number = next_number(now, highest.0.max(lineage.number()).max(of_site), now);
     let number = number.ok_or_else(|| unreadable("the clock is decades ahead; correct it"))?;
     Ok(EventRecord {
         seq: journal.head(&entity).await?.last_seq.next(),
@@ -95,4 +110,42 @@ fn entity(journal: &dyn Journal) -> Result<EntityId, JournalError> {
 
 fn unreadable(error: impl ToString) -> JournalError {
     JournalError::Incompatible { path: LINEAGE_KIND.into(), reason: error.to_string() }
+}
+
+#[cfg(test)]
+mod tests {
+    use duractor_journal::{Limits, MemoryJournal, Seq, ShardId};
+    use serde_json::json;
+
+    use super::*;
+
+    /// Cause: a new lineage was only ahead of the clock, and a promoted site's was far ahead of that.
+    /// Consequence: two restores of its database in a row had the same lineage and fencing tokens.
+    #[tokio::test]
+    async fn each_restore_of_a_promoted_site_raises_its_lineage() {
+        let (journal, now) =
+            (MemoryJournal::new(1, Limits::default()), Timestamp(1_800_000_000_000));
+        let number = next_number(now, 0, now).unwrap() + 20_000;
+        let lineage = json!({ "number": number, "at": now, "base": 0, "offset": number });
+        let record = json!({ "name": "b", "id": 1, "role": "primary", "source": "", "history": [], "lineage": lineage });
+        let events = vec![NewEvent::new("role", 1, serde_json::to_vec(&record).unwrap())];
+        let entity = in_shard_0(SITE_KIND, "role@", 1).unwrap();
+        let batch = AppendBatch {
+            entity,
+            epoch: Term(1),
+            expected_seq: Seq::ZERO,
+            timestamp: now,
+            request: None,
+            events,
+        };
+        let epoch = journal.claim(ShardId(0)).await.unwrap();
+        journal.append(AppendBatch { epoch, ..batch }).await.unwrap();
+        let mut last = number;
+        for at in [10_000, 20_000].map(|ms| Timestamp(now.0 + ms)) {
+            let event = first_event_of_lineage(&*journal, epoch, at).await.unwrap();
+            record_forced(&*journal, event.epoch, at).await.unwrap();
+            let next = of_site(&*journal).await.unwrap().unwrap().number();
+            assert!(std::mem::replace(&mut last, next) < next);
+        }
+    }
 }

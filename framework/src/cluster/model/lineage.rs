@@ -55,6 +55,11 @@ impl Lineage {
         self.restore_point
     }
 
+    /// Returns the number, plus one for each second since the lineage began.
+    pub(crate) fn reached(&self, now: Timestamp) -> u64 {
+        self.number + self.began.map_or(0, |began| now.since(began).as_secs())
+    }
+
     /// Returns whether a position certainly belongs to an earlier lineage.
     pub(crate) fn is_after(&self, position: Position) -> bool {
         // A restored shard's first log index is the number times 2^16. Index 0 is in every lineage.
