@@ -1,6 +1,6 @@
 //! Finding the primary through Sentinel.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::future::select_ok;
 use redis::{
@@ -77,14 +77,31 @@ impl Sentinels {
         }
     }
 
-    /// Waits until a replica has this connection's writes, unless the primary has no replica. One
+    /// Returns whether a sentinel reaches any server besides the one that it takes for the primary.
+    async fn has_candidate(&self, sentinel: &Client) -> RedisResult<bool> {
+        let mut question = cmd("SENTINEL");
+        question.arg(("REPLICAS", &self.name));
+        let replicas: Vec<BTreeMap<String, String>> =
+            question.query_async(&mut open(sentinel).await?).await?;
+        let is_up = |flags: &String| !flags.contains("s_down") && !flags.contains("disconnected");
+        Ok(replicas.iter().any(|replica| replica.get("flags").is_some_and(is_up)))
+    }
+
+    /// Waits until a replica has this connection's writes, unless no other server is running. One
     /// is enough, because Sentinel promotes the most advanced of the replicas of equal priority.
     pub(super) async fn replicate(
         &self,
         primary: &mut MultiplexedConnection,
         within: Duration,
     ) -> RedisResult<()> {
-        let needed = self.replicas(primary).await?.min(1);
+        // After a failover, the old primary accepts writes for some seconds, and has no replicas.
+        let needed = match self.replicas(primary).await? {
+            0 => {
+                let asked = self.sentinels.iter().map(|it| Box::pin(self.has_candidate(it)));
+                usize::from(select_ok(asked.collect::<Vec<_>>()).await?.0)
+            }
+            _ => 1,
+        };
         // A time limit of 0 would wait forever.
         let within_ms = within.as_millis().clamp(1, u32::MAX.into()) as u64;
         let confirmed: usize = cmd("WAIT").arg((needed, within_ms)).query_async(primary).await?;

@@ -90,6 +90,30 @@ async fn cache_follows_a_failover_that_loses_writes() {
     rig.finish().await;
 }
 
+/// The first step of a failover leaves the old primary writable, and without a replica.
+#[tokio::test]
+#[ignore = "needs Valkey; .ci/servers installs it"]
+async fn erasure_is_not_confirmed_by_a_primary_that_is_being_replaced() {
+    let mut primary = start("").await;
+    let (ip, port) = (primary.address.ip(), primary.address.port());
+    let replica = start(&format!("--replicaof {ip} {port}")).await;
+    eventually("the replica is online", async || replication(&primary).contains("=online")).await;
+    let sentinel = monitor(&primary).await;
+    let url = format!("redis://:{PASSWORD}@{}", sentinel.address);
+    let valkey = Valkey::new(&format!("redis://:{PASSWORD}@Cache")).unwrap();
+    primary.valkey = valkey.timeout(Duration::from_secs(2)).sentinels([&url]).unwrap();
+    let mut rig = Rig::start(&primary, "replaced").await;
+    rig.add_to_all(1).await;
+    rig.verify().await;
+
+    replica.command::<()>(&["REPLICAOF", "NO", "ONE"]);
+    let is_alone = async || replication(&primary).contains("connected_slaves:0");
+    eventually("the primary has no replica", is_alone).await;
+    rig.node.erase(&id("b1")).await.unwrap();
+    rig.error_with("no replica has confirmed").await;
+    rig.node.shutdown().await;
+}
+
 #[tokio::test]
 #[ignore = "needs Valkey; .ci/servers installs it"]
 async fn primary_meets_the_contract_and_is_not_used_once_demoted() {
