@@ -20,6 +20,7 @@ topologySpreadConstraints:
   - maxSkew: 1
     topologyKey: {{ quote . }}
     whenUnsatisfiable: DoNotSchedule
+    nodeTaintsPolicy: Honor
     labelSelector:
       matchLabels: {{ include "duractor.selector" $root }}
   {{- end }}

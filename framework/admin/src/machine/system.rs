@@ -1,6 +1,6 @@
 //! The operating system's counters. Except for the open files, they exist only on Linux.
 
-use std::fs;
+use std::{fs, path::Path};
 
 /// The ticks per second in `/proc`, which Linux keeps fixed.
 const TICKS_PER_S: f64 = 100.0;
@@ -33,19 +33,51 @@ impl System {
         let memory = file("/proc/meminfo");
         let machine = kibibytes(&memory, "MemAvailable:").zip(kibibytes(&memory, "MemTotal:"));
         let machine = machine.map(|(free, all)| 1.0 - free as f64 / all.max(1) as f64);
-        let group = file("/proc/self/cgroup");
-        let group = group.lines().find_map(|line| line.strip_prefix("0::")).unwrap_or_default();
-        let limit = numbers(&file(&format!("/sys/fs/cgroup{group}/memory.max"))).next();
+        let groups = file("/proc/self/cgroup");
+        let limits = |controller, names: &[&str]| {
+            let dirs = cgroup_dirs(&groups, controller);
+            let read = |dir: &String| {
+                names.iter().map(|name| file(&format!("{dir}/{name}")) + " ").collect()
+            };
+            dirs.iter().map(read).collect::<Vec<String>>()
+        };
+        let memory_limits =
+            [limits("", &["memory.max"]), limits("memory", &["memory.limit_in_bytes"])];
+        let limit = memory_limits.iter().flatten().filter_map(|it| numbers(it).next()).min();
+        // Without a quota, the first value is `max` or -1. `cores` is a quota in whole cores.
+        let quotas =
+            [limits("", &["cpu.max"]), limits("cpu", &["cpu.cfs_quota_us", "cpu.cfs_period_us"])];
+        let quotas =
+            quotas.iter().flatten().filter_map(|it| numbers(it).zip(numbers(it).skip(1)).next());
+        let quota =
+            quotas.map(|(quota, period)| quota as f64 / period.max(1) as f64).reduce(f64::min);
+        let cores = quota.filter(|it| *it < cores as f64 + 1.0).unwrap_or(cores as f64);
         let own = resident_bytes.zip(limit).map(|(used, limit)| used as f64 / limit.max(1) as f64);
         Self {
             ticks: machine_ticks(&file("/proc/stat")),
-            quota_s: process_seconds(&file("/proc/self/stat")).map(|it| it / cores as f64),
+            quota_s: process_seconds(&file("/proc/self/stat")).map(|it| it / cores),
             memory_share: machine.into_iter().chain(own).reduce(f64::max),
             resident_bytes,
             open_files: None,
             traffic: traffic(&file("/proc/net/dev")),
         }
     }
+}
+
+/// Returns the directories of the process's cgroup and its ancestors, whose limits all apply. In
+/// version 2, the controller is empty.
+fn cgroup_dirs(groups: &str, controller: &str) -> Vec<String> {
+    let path = groups.lines().find_map(|line| {
+        let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
+        controllers.split(',').any(|it| it == controller).then_some(path)
+    });
+    let root = if controller.is_empty() {
+        "/sys/fs/cgroup".into()
+    } else {
+        format!("/sys/fs/cgroup/{controller}")
+    };
+    let dirs = path.into_iter().flat_map(|path| Path::new(path).ancestors());
+    dirs.map(|dir| format!("{root}{}", dir.display()).trim_end_matches('/').to_owned()).collect()
 }
 
 pub(crate) fn open_files() -> Option<u64> {
@@ -98,7 +130,10 @@ mod tests {
                     "/proc/meminfo" => "MemTotal: 1000 kB\nMemFree: 1 kB\nMemAvailable: 750 kB",
                     "/proc/self/cgroup" => "0::/pod",
                     "/sys/fs/cgroup/pod/memory.max" => limit,
-                    _ => "Inter-| Receive\n  lo: 9 0 0 0 0 0 0 0 9\neth0:20 1 0 0 0 0 0 0 30 1",
+                    "/proc/net/dev" => {
+                        "Inter-| Receive\n  lo: 9 0 0 0 0 0 0 0 9\neth0:20 1 0 0 0 0 0 0 30 1"
+                    }
+                    _ => "",
                 }
                 .to_owned()
             }
@@ -114,5 +149,34 @@ mod tests {
         assert_eq!(System::parse(file("max\n"), 2), expected);
         assert_eq!(System::parse(file("204800\n"), 2).memory_share, Some(0.5));
         assert_eq!(System::parse(|_| String::new(), 2), System::default());
+    }
+
+    #[test]
+    fn fractional_quotas_apply_in_both_versions_of_cgroups() {
+        let common = [
+            ("/proc/self/stat", "7 (a) S 1 7 7 0 -1 4 5 0 0 0 300 0"),
+            ("/proc/self/status", "VmRSS: 100 kB"),
+        ];
+        let second = [
+            ("/proc/self/cgroup", "0::/pod/app"),
+            ("/sys/fs/cgroup/pod/app/cpu.max", "max 100000"),
+            ("/sys/fs/cgroup/pod/cpu.max", "150000 100000"),
+            ("/sys/fs/cgroup/pod/memory.max", "204800"),
+        ];
+        // In a container, the mount's root is the process's own cgroup.
+        let first = [
+            ("/proc/self/cgroup", "4:cpu,cpuacct:/docker/1\n5:memory:/docker/1"),
+            ("/sys/fs/cgroup/cpu/cpu.cfs_quota_us", "50000"),
+            ("/sys/fs/cgroup/cpu/cpu.cfs_period_us", "100000"),
+            ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "204800"),
+        ];
+        for (files, quota_s) in [(second, 2.0), (first, 6.0)] {
+            let file = |path: &str| {
+                let found = common.iter().chain(&files).find(|it| it.0 == path);
+                found.map_or(String::new(), |it| it.1.to_owned())
+            };
+            let read = System::parse(file, 1);
+            assert_eq!((read.quota_s, read.memory_share), (Some(quota_s), Some(0.5)));
+        }
     }
 }
