@@ -435,9 +435,12 @@ impl Cluster {
         self.state().cluster_id == Some(self.shared.identity().cluster_id)
     }
 
-    /// Returns the error if this node has stopped because its data directory is an old copy.
+    /// Returns the error if this node has stopped because its data directory is an old copy, or has
+    /// diverged from the other node's.
     pub(crate) fn outdated(&self) -> Option<ClusterError> {
-        let is_outdated = |it: &&RejectReason| matches!(it, RejectReason::OutdatedDirectory { .. });
+        let is_outdated = |it: &&RejectReason| {
+            matches!(it, RejectReason::OutdatedDirectory { .. } | RejectReason::BothAlone { .. })
+        };
         self.shared.removal().filter(is_outdated).cloned().map(ClusterError::Refused)
     }
 

@@ -20,6 +20,8 @@ pub trait WitnessStore: Send + Sync + 'static {
 
     /// Stores a version durably, or returns `false` if it exists. For each version, at most one
     /// call may ever return `true`. A call that fails may still take effect, at any later time.
+    ///
+    /// Nodes create version 0 about once a minute, to check that the store accepts writes.
     fn create(&self, cluster_id: u64, version: u64, contents: Vec<u8>) -> WitnessFuture<bool>;
 }
 

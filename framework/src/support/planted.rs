@@ -114,5 +114,7 @@ duractor_journal::planted_bugs! {
         RandomBranch,
         /// A continuation drops the signals that the workflow has not taken.
         SignalsNotCarried,
+        /// A node trusts a record of the witness that is older than one that it has seen.
+        OldRecordAccepted,
     }
 }

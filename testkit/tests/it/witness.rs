@@ -15,7 +15,7 @@ use futures_util::stream::BoxStream;
 
 use crate::{
     common::*,
-    growing::{TIMEOUT, count, sim, survives},
+    growing::{Count, Counter, TIMEOUT, count, sim, survives},
 };
 
 fn with_witness(nodes: u32) -> Sim {
@@ -57,6 +57,44 @@ fn planned_restarts_need_no_takeover_delay_and_return_while_rebalancing_is_pause
             world.restart(stopped);
             until_protected(&world).await;
         }
+    });
+}
+
+#[test]
+fn node_that_is_ready_can_take_over() {
+    passes(with_witness(2), 3, async |world: World| {
+        let mut rounds = 1..;
+        for (stopped, other) in [(1, 2), (2, 1), (1, 2), (2, 1)] {
+            let is_ready = |node| world.node(node).is_some_and(|it| it.readiness().is_ok());
+            world.until("both are ready", TIMEOUT, async || is_ready(1) && is_ready(2)).await;
+            world.shut_down(stopped).await;
+            until_reported(&world, other, "writes to shard 0, shard 1 have only one copy").await;
+            count(&world, rounds.next().unwrap()).await;
+            world.restart(stopped);
+        }
+    });
+}
+
+#[test]
+fn node_with_a_full_disk_steps_aside_and_returns() {
+    passes(with_witness(2).config("log.segment_bytes", "16384"), 1, async |world: World| {
+        for (full, other) in [(1, 2), (2, 1)] {
+            until_protected(&world).await;
+            world.fill_disk(full);
+            let counter = || world.entity::<Counter>("filler").at(other).retry_timeout(secs(1));
+            while world.node(full).unwrap().journal().shortage(ShardId(0)).is_none() {
+                let _ = counter().ask(Count).await;
+            }
+            until_reported(&world, other, "writes to shard 0, shard 1 have only one copy").await;
+            world.advance(secs(3)).await;
+            for _ in 0..30 {
+                counter().ask(Count).await.unwrap();
+                world.advance(secs(1)).await;
+            }
+            assert!(world.node(full).unwrap().readiness().is_err());
+            world.heal();
+        }
+        until_protected(&world).await;
     });
 }
 

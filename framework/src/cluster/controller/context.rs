@@ -36,7 +36,7 @@ use crate::{
             properties::{MemberReport, Properties, Times},
             state::{ClusterState, Phase},
             view::{GroupReport, View},
-            witness::{Seat, WitnessStatus},
+            witness::{Seat, Standing, WitnessStatus},
         },
         planner::{
             balance_status::BalanceStatus,
@@ -92,11 +92,16 @@ pub(crate) struct CopyCheck {
 }
 
 /// The state that the [witness task](super::witness) shares.
+#[derive(Default)]
 pub(crate) struct Witness {
     /// `None` if the cluster has no witness.
     pub(crate) status: Mutex<Option<WitnessStatus>>,
     /// The latest request for a seat, with its session and whether the peer has seen that seat.
     pub(crate) asked: Mutex<Option<(Seat, u64, bool)>>,
+    /// What the other node has said about itself, with the session.
+    pub(crate) standing: Mutex<Option<(Member, u64, Standing)>>,
+    /// Whether stopping the other node would stop writes only because this one lacks its seat.
+    pub(crate) awaits_seat: AtomicBool,
 }
 
 /// One node's view of its cluster.
@@ -195,6 +200,7 @@ impl ClusterContext {
         let calls = RpcClient::new(gate.clone(), env.entropy.next_u64());
         let me = identity.member();
         let status = Mutex::new(config.witness.store().map(|_| WitnessStatus::default()));
+        let awaits_seat = config.witness.store().is_some().into();
         Arc::new(Self {
             config: Arc::new(config),
             connect,
@@ -211,7 +217,7 @@ impl ClusterContext {
             clients: ConnectedClients::default(),
             queries: QueryHandlers::default(),
             copy_check: CopyCheck::default(),
-            witness: Witness { status, asked: Mutex::default() },
+            witness: Witness { status, awaits_seat, ..Witness::default() },
             mirror,
             reported_map: Mutex::default(),
             identity: Mutex::new(identity),
@@ -349,6 +355,12 @@ impl ClusterContext {
     pub(crate) fn seat_of(&self, peer: Member) -> Option<(Seat, bool)> {
         let (seat, session, is_seated) = (*lock(&self.witness.asked))?;
         (seat.member == peer && self.session(peer)?.number == session).then_some((seat, is_seated))
+    }
+
+    /// Returns the other of two nodes with its standing, if it has sent that in its current session.
+    pub(crate) fn peer_standing(&self) -> Option<(Member, Standing)> {
+        let (peer, session, standing) = (*lock(&self.witness.standing))?;
+        (self.session(peer)?.number == session && self.reaches(peer)).then_some((peer, standing))
     }
 
     /// Returns whether this node is the cluster leader, which is the leader of shard 0.

@@ -63,7 +63,11 @@ impl Readiness {
         if shared.disk_full_error().is_some() && is_marked() {
             return Err(NotReady::DiskFull);
         }
-        lock(&self.replicas).clone()
+        lock(&self.replicas).clone()?;
+        match shared.witness.awaits_seat.load(Ordering::Relaxed) {
+            true => Err(NotReady::NotInSync),
+            false => Ok(()),
+        }
     }
 
     async fn run(self: Arc<Self>) {
@@ -99,6 +103,9 @@ impl Readiness {
                     })
                 }
             };
+            if result.is_ok() && progress.len() < usize::from(shared.groups.shards()) {
+                continue;
+            }
             lock(&self.replicas).clone_from(&result);
             if result.is_ok() {
                 return tracing::info!("this node's replicas have caught up");

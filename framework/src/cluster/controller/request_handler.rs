@@ -173,7 +173,10 @@ impl RequestHandler {
                 let seat = Seat { member: from, token };
                 *lock(&shared.witness.asked) = Some((seat, session, is_seated));
             }
-            Message::InSync { .. } => {}
+            Message::Standing(standing) if known => {
+                *lock(&shared.witness.standing) = Some((from, session, standing));
+            }
+            Message::InSync { .. } | Message::Standing(_) => {}
             // `Members` is only for clients.
             Message::Report(_) | Message::Overview(_) | Message::Members { .. } => {}
         }

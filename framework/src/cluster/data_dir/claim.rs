@@ -25,12 +25,22 @@ pub(crate) struct Claim {
     pub(crate) id: u64,
     /// The version of the record that granted the claim. `None` until that is known.
     pub(crate) granted: Option<u64>,
+    /// The other node, if it is known to have continued alone too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) rival: Option<Member>,
 }
 
 impl Claim {
     pub(crate) fn new(identity: &Identity, id: u64) -> Self {
         let member = identity.member();
-        Self { format: FORMAT, cluster_id: identity.cluster_id, member, id, granted: None }
+        Self {
+            format: FORMAT,
+            cluster_id: identity.cluster_id,
+            member,
+            id,
+            granted: None,
+            rival: None,
+        }
     }
 
     /// Reads the claim in a data directory. One from before a forced cluster is ignored, and so is
@@ -73,5 +83,7 @@ mod tests {
         assert_eq!((read.member, read.id, read.granted), (Member::new(2, 1), 9, Some(3)));
         assert_eq!(serde_json::to_string(&read).unwrap(), verified(stored).unwrap());
         assert!(parse(&stored[1..]).is_err());
+        let contested = serde_json::to_string(&Claim { rival: Some(Member::new(1, 1)), ..read });
+        assert!(contested.unwrap().ends_with(r#""granted":3,"rival":{"node":1,"incarnation":1}}"#));
     }
 }

@@ -200,6 +200,18 @@ pub enum RejectReason {
         /// The peer that has the evidence.
         by: Member,
     },
+    /// Both of two nodes have continued alone, because their witness has gone back to an earlier
+    /// state. Each may have acknowledged writes that the other lacks.
+    #[error(
+        "this node and {other} have both continued alone, because the witness went back to an \
+         earlier state, so each may have writes that the other lacks. Stop both, compare them with \
+         `duractor dump`, run `duractor force-new-cluster` on the one to keep, and start the other \
+         with an empty data directory"
+    )]
+    BothAlone {
+        /// The other node.
+        other: Member,
+    },
 }
 
 // The former name. A deprecated type alias would break `use Refusal::*`.
@@ -220,7 +232,10 @@ impl RejectReason {
     pub(crate) fn is_final(&self) -> bool {
         matches!(
             self,
-            Self::Removed { .. } | Self::Replaced { .. } | Self::OutdatedDirectory { .. }
+            Self::Removed { .. }
+                | Self::Replaced { .. }
+                | Self::OutdatedDirectory { .. }
+                | Self::BothAlone { .. }
         )
     }
 
@@ -387,7 +402,7 @@ pub enum ClusterError {
     /// The node was running alone, and cannot check whether its data directory is an old copy.
     #[error(
         "this node was running alone, and cannot read its witness: {reason}; repair the witness, \
-         or unset witness.url if you are sure that the other node has not run alone since"
+         or remove log/WITNESS if you are sure that the other node has not run alone since"
     )]
     WitnessUnreadable {
         /// The cause of the failure.

@@ -66,6 +66,10 @@ pub enum NotReady {
     /// The node's site is [fenced](crate::site::SiteRole::Fenced).
     #[error("the site is fenced, because another site is the primary; see `duractor site status`")]
     SiteFenced,
+    /// The node is one of two with a [witness](crate::config::witness), and could not yet continue
+    /// if the other one stopped.
+    #[error("the witness has not recorded the node as in sync yet, so it could not take over")]
+    NotInSync,
 }
 
 fn list(shards: &[ShardId]) -> String {

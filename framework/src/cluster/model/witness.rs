@@ -20,6 +20,17 @@ pub(crate) struct Seat {
     pub(crate) token: u64,
 }
 
+/// What one of two nodes tells the other about itself.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Standing {
+    /// Whether it has been granted a claim.
+    pub(crate) is_alone: bool,
+    /// Whether it has a seat or a claim.
+    pub(crate) is_in_sync: bool,
+    /// Whether its disk is full or stalls.
+    pub(crate) is_unfit: bool,
+}
+
 /// One version of the record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {

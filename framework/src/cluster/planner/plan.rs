@@ -173,10 +173,15 @@ impl Planner<'_> {
         if self.held && !is_alone && !group.changing && group.voters.iter().all(stays) {
             return group.voters.clone();
         }
+        // As the second of two voters, it would stop all writes.
+        let is_unfit = |member: &Member| {
+            is_alone
+                && self.view.about.get(member).is_some_and(|it| !super::redundancy::can_write(it))
+        };
         let mut target: BTreeSet<Member> = desired
             .iter()
             .copied()
-            .filter(|member| group.voters.contains(member) || up(member))
+            .filter(|member| group.voters.contains(member) || (up(member) && !is_unfit(member)))
             .collect();
         let mut rest: Vec<Member> = group.voters.difference(desired).copied().collect();
         rest.sort_by_key(|member| (!up(member), !stays(member), *member));

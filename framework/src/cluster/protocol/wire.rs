@@ -20,6 +20,7 @@ use crate::cluster::{
         mirror::{MirroredEvent, Offer},
         properties::{Affinity, DrainMode, MemberReport, Times},
         view::GroupReport,
+        witness::Standing,
     },
     planner::{
         balance_status::BalanceStatus,
@@ -107,6 +108,8 @@ pub(crate) enum Message {
         /// Whether the sender reaches its witness, and has found its seat there.
         is_seated: bool,
     },
+    /// Sent periodically between two nodes with a witness. Requires protocol version 7.
+    Standing(Standing),
 }
 
 /// A node's report on itself and on the groups that it leads.
@@ -723,6 +726,16 @@ mod tests {
     fn request_for_a_seat_matches_golden_bytes() {
         let golden = b"\x01{\"type\":\"in-sync\",\"token\":7,\"is_seated\":true}";
         let message = Message::InSync { token: 7, is_seated: true };
+        assert_eq!(encode(&message), golden[..]);
+        assert_eq!(decode(golden), Ok(message));
+    }
+
+    #[test]
+    fn standing_matches_golden_bytes() {
+        let golden =
+            b"\x01{\"type\":\"standing\",\"is_alone\":true,\"is_in_sync\":true,\"is_unfit\":false}";
+        let message =
+            Message::Standing(Standing { is_alone: true, is_in_sync: true, is_unfit: false });
         assert_eq!(encode(&message), golden[..]);
         assert_eq!(decode(golden), Ok(message));
     }

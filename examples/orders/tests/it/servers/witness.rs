@@ -278,6 +278,38 @@ async fn one_node_continues_with_a_witness_in_a_directory() {
     drill(&[("DURACTOR_WITNESS_URL", &url)], set_reachable).await;
 }
 
+/// Each node is paused while the other takes over, and the witness forgets the first takeover.
+#[tokio::test]
+#[ignore = "slow; .ci/servers runs it"]
+async fn node_stops_for_good_if_both_have_continued_alone() {
+    let dir = tempfile::tempdir().unwrap();
+    let url = format!("file://{}", dir.path().display());
+    let mut pair = Pair::start(&[("DURACTOR_WITNESS_URL", &url)]).await;
+    pair.writers.shutdown().await;
+    let record = dir.path().read_dir().unwrap().next().unwrap().unwrap().path();
+    let versions = || Vec::from_iter(record.read_dir().unwrap().map(|it| it.unwrap().path()));
+    let earlier = versions();
+    let is_alone = async |at| pair.status(at).await["witness"]["single_copy"] == true;
+    pair.cluster.signal(1, "-STOP").await;
+    until("node 1 is alone", async || is_alone(0).await).await;
+    pair.cluster.signal(0, "-STOP").await;
+    for version in versions().iter().filter(|it| !earlier.contains(it)) {
+        fs::remove_file(version).unwrap();
+    }
+    pair.cluster.signal(1, "-CONT").await;
+    until("node 2 is alone", async || is_alone(1).await).await;
+    pair.cluster.signal(0, "-CONT").await;
+
+    let cause = "have both continued alone";
+    until("node 1 says why it stops", async || pair.status(0).await.to_string().contains(cause))
+        .await;
+    pair.cluster.processes[0].kill().await.unwrap();
+    let restarted = pair.cluster.commands[0].stderr(Stdio::piped()).spawn().unwrap();
+    let restarted = timeout(PATIENCE, restarted.wait_with_output()).await.unwrap().unwrap();
+    assert!(!restarted.status.success());
+    assert!(String::from_utf8_lossy(&restarted.stderr).contains(cause), "{restarted:?}");
+}
+
 #[tokio::test]
 #[ignore = "needs minio; .ci/servers installs it"]
 async fn one_node_continues_with_a_witness_in_s3() {

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::{
     cluster::model::witness::Record,
@@ -12,7 +12,7 @@ use crate::{
 /// How long a node waits for the witness before it reports it as unreachable.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A version of the record, with its number. Version 0 is empty, and is not stored.
+/// A version of the record, with its number. Version 0 is empty.
 pub(super) type Version = (u64, Record);
 
 type Reading = WitnessFuture<Option<(u64, Vec<u8>)>>;
@@ -21,9 +21,11 @@ type Reading = WitnessFuture<Option<(u64, Vec<u8>)>>;
 pub(super) struct Client {
     store: Arc<dyn WitnessStore>,
     cluster_id: u64,
-    /// A read that has timed out. It is resumed, because each new one could block another thread
-    /// on a share that hangs.
-    reading: Option<Reading>,
+    /// A read that has timed out, and when it is given up. It is resumed, because each new one could
+    /// block another thread on a share that hangs.
+    reading: Option<(Reading, Instant)>,
+    /// How long the next read is resumed. This doubles with each one that is given up.
+    patience: Duration,
 }
 
 fn timed_out() -> String {
@@ -32,14 +34,18 @@ fn timed_out() -> String {
 
 impl Client {
     pub(super) fn new(store: Arc<dyn WitnessStore>, cluster_id: u64) -> Self {
-        Self { store, cluster_id, reading: None }
+        Self { store, cluster_id, reading: None, patience: TIMEOUT }
     }
 
     /// Reads the newest version. It may be outdated on return, in which case a write fails.
     pub(super) async fn read(&mut self) -> Result<Version, String> {
-        let reading = self.reading.get_or_insert_with(|| self.store.newest(self.cluster_id));
+        if self.reading.take_if(|(_, until)| *until <= Instant::now()).is_some() {
+            self.patience *= 2;
+        }
+        let start = || (self.store.newest(self.cluster_id), Instant::now() + self.patience);
+        let (reading, _) = self.reading.get_or_insert_with(start);
         let read = timeout(TIMEOUT, reading).await.map_err(|_| timed_out())?;
-        self.reading = None;
+        (self.reading, self.patience) = (None, TIMEOUT);
         match read.map_err(|error| error.to_string())? {
             Some((number, bytes)) => Ok((number, Record::decode(&bytes)?)),
             None => Ok(Version::default()),

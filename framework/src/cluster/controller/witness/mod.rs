@@ -13,8 +13,12 @@
 //! ```
 //!
 //! One task does all of this in turn, so a node never excludes its peer while it ends its claim.
+//!
+//! A peer whose disk is full or stalls counts as lost. A record that is older than one that this
+//! process has seen grants nothing, and is replaced by a newer one.
 
 mod client;
+mod status;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -28,22 +32,22 @@ use crate::{
     cluster::{
         data_dir::{claim::Claim, identity::Identity},
         model::{
-            error::ClusterError,
+            error::{ClusterError, RejectReason},
             state::Phase,
-            witness::{Record, Seat, WitnessStatus},
+            witness::{Record, Seat, Standing},
         },
+        planner::redundancy::can_write,
         protocol::wire::Message,
     },
     config::witness::WitnessStore,
-    support::locks::lock,
 };
 
 /// The interval between reads of the record while the node waits for a change.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval otherwise. These reads only keep the status current.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
-/// How long two nodes may take to seat each other before that is reported.
-const SEATING_GRACE: Duration = Duration::from_secs(10);
+/// The interval between two checks that the witness accepts conditional writes.
+const PROBE_INTERVAL: Duration = Duration::from_secs(60);
 /// The time limit for one attempt to confirm that this node has caught up.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -54,10 +58,22 @@ pub(crate) async fn is_outdated(
     identity: &Identity,
     claim: Option<Claim>,
 ) -> Result<bool, ClusterError> {
-    let Some(Claim { id, granted: Some(granted), .. }) = claim else { return Ok(false) };
+    let Some(Claim { id, granted: Some(granted), rival, .. }) = claim else { return Ok(false) };
+    let both_alone = |other| Err(ClusterError::Refused(RejectReason::BothAlone { other }));
+    if let Some(other) = rival {
+        return both_alone(other);
+    }
     let read = Client::new(store, identity.cluster_id).read().await;
     let (number, record) = read.map_err(|reason| ClusterError::WitnessUnreadable { reason })?;
-    Ok(number > granted && !record.has_claim(id) && !planted!(OldClaimAccepted))
+    match record.holder() {
+        _ if record.has_claim(id) || planted!(OldClaimAccepted) => Ok(false),
+        _ if number > granted => Ok(true),
+        Some(other) if number == granted => both_alone(other),
+        _ => {
+            let reason = "it is older than this node's claim, as if a share is not mounted".into();
+            Err(ClusterError::WitnessUnreadable { reason })
+        }
+    }
 }
 
 /// Runs until the node stops.
@@ -72,7 +88,10 @@ pub(crate) async fn run(
         shared,
         claim,
         known: Version::default(),
+        floor: 0,
         read_at: None,
+        probed_at: None,
+        is_starting: true,
         is_reachable: false,
         is_caught_up: false,
         reached_at: Instant::now(),
@@ -90,9 +109,15 @@ struct Task {
     seat: Seat,
     /// The claim in the data directory.
     claim: Option<Claim>,
-    /// The newest version that this process has read or written.
+    /// The version that this process has read or written last.
     known: Version,
+    /// The number that a version needs to count, after the witness has gone back.
+    floor: u64,
     read_at: Option<Instant>,
+    /// When the witness was last found to accept conditional writes. `None` if one has failed since.
+    probed_at: Option<Instant>,
+    /// Whether this process has yet to be protected or alone for the first time.
+    is_starting: bool,
     is_reachable: bool,
     /// Whether this process has met its peer, which would have exposed an old copy, and has then
     /// applied what every group had committed.
@@ -107,7 +132,7 @@ struct Task {
 enum Situation {
     /// Both nodes vote in every group and are linked.
     Together(Member),
-    /// The peer is unreachable, and these groups need its vote.
+    /// The peer is unreachable or cannot write, and these groups need its vote.
     Lost(Member, Vec<ShardId>),
     /// The groups have voters on three or more nodes.
     Larger,
@@ -126,7 +151,9 @@ impl Situation {
             return Self::Larger;
         }
         let pair = BTreeSet::from([shared.me, peer]);
-        if !shared.reaches(peer) {
+        // The standing of a node that was alone may be from before it ended its claim.
+        let is_unfit = shared.peer_standing().is_some_and(|(_, it)| it.is_unfit && !it.is_alone);
+        if !shared.reaches(peer) || is_unfit {
             let shared_groups = groups.iter().filter(|group| group.voters == pair);
             return Self::Lost(peer, shared_groups.map(|group| group.shard).collect());
         }
@@ -142,11 +169,20 @@ impl Situation {
 impl Task {
     async fn step(&mut self) {
         let situation = Situation::of(&self.shared);
+        if !matches!(situation, Situation::Larger) {
+            self.tell_standing();
+        }
+        if let Some(other) = self.rival() {
+            return self.stop(other).await;
+        }
         let done = match &situation {
             Situation::Together(peer) => self.together(*peer).await,
             Situation::Lost(peer, shards) if !shards.is_empty() => self.lost(*peer).await,
             _ => {
-                self.refresh(IDLE_INTERVAL).await;
+                let interval = if self.is_rolled_back() { RETRY_INTERVAL } else { IDLE_INTERVAL };
+                if self.refresh(interval).await && self.is_alone() {
+                    self.move_on().await;
+                }
                 Ok(())
             }
         };
@@ -165,7 +201,57 @@ impl Task {
     fn is_in_sync(&self) -> bool {
         let record = &self.known.1;
         let has_claim = self.claim.is_some_and(|claim| record.has_claim(claim.id));
-        self.is_alone() || has_claim || record.has_seat(self.seat)
+        self.is_alone() || (!self.is_rolled_back() && (has_claim || record.has_seat(self.seat)))
+    }
+
+    fn is_rolled_back(&self) -> bool {
+        self.known.0 < self.floor
+    }
+
+    fn tell_standing(&self) {
+        let shared = &self.shared;
+        let is_unfit = !can_write(&shared.about());
+        let standing =
+            Standing { is_alone: self.is_alone(), is_in_sync: self.is_in_sync(), is_unfit };
+        let peers = shared.gate.peers().into_iter();
+        for peer in peers.filter(|peer| shared.gate.version(*peer) >= ProtocolVersion::V7) {
+            shared.calls.tell(peer, &Message::Standing(standing));
+        }
+    }
+
+    /// Returns the other node if both have been granted a claim.
+    fn rival(&self) -> Option<Member> {
+        let granted = self.claim?.granted?;
+        let met = self.shared.peer_standing().filter(|(_, it)| it.is_alone).map(|(peer, _)| peer);
+        let recorded = self.known.1.holder().filter(|_| self.known.0 >= granted);
+        met.or(recorded).filter(|other| *other != self.shared.me)
+    }
+
+    /// Takes this node out of service, also after a restart.
+    async fn stop(&mut self, other: Member) {
+        let mut claim = self.claim;
+        claim.iter_mut().for_each(|it| it.rival = Some(other));
+        if let Err(error) = self.save(claim).await {
+            tracing::error!(error, "cannot record that both nodes have continued alone");
+        }
+        // The other node stops too once it has received this node's standing.
+        sleep(TICK).await;
+        self.shared.rejected_by(other, RejectReason::BothAlone { other });
+        self.shared.groups.shutdown().await;
+    }
+
+    /// Makes a record that has gone back newer than any that this process has seen. The result has
+    /// this node's claim if it is alone, and otherwise no seats.
+    async fn move_on(&mut self) {
+        if !self.is_rolled_back() || self.rival().is_some() {
+            return;
+        }
+        let claim = self.claim.filter(|_| self.is_alone());
+        let record = claim.map_or_else(Record::default, |it| Record::claimed(self.seat, it.id));
+        // The first write competes with a peer that has not noticed.
+        if self.write(record.clone()).await && self.is_rolled_back() {
+            self.create((self.floor, record)).await;
+        }
     }
 
     /// Records the outcome of a request to the witness.
@@ -186,19 +272,42 @@ impl Task {
         }
         let read = self.client.read().await;
         self.read_at = Some(Instant::now());
-        self.note(read).map(|version| self.known = version).is_some()
+        let Some(version) = self.note(read) else { return false };
+        if version.0 <= self.known.0 && version != self.known && !planted!(OldRecordAccepted) {
+            tracing::error!(seen = self.known.0, found = version.0, "the witness has gone back");
+            self.floor = self.floor.max(self.known.0.saturating_add(1));
+        }
+        self.known = version;
+        true
     }
 
     /// Writes the successor of the known version. Returns whether it was certainly this write that
     /// created it.
     async fn write(&mut self, record: Record) -> bool {
-        let next = (self.known.0.saturating_add(1), record);
+        self.create((self.known.0.saturating_add(1), record)).await
+    }
+
+    async fn create(&mut self, next: Version) -> bool {
         let created = self.client.create(&next).await;
+        self.probed_at.take_if(|_| created.is_err());
         let is_created = self.note(created) == Some(true);
         if is_created {
             self.known = next;
         }
         is_created
+    }
+
+    /// Checks that the witness accepts conditional writes, if that is due, and returns the result.
+    async fn probe(&mut self) -> bool {
+        if self.probed_at.is_none_or(|at| at.elapsed() >= PROBE_INTERVAL) {
+            let created = self.client.create(&Version::default()).await;
+            let problem = created.err().map(|reason| {
+                format!("unusable, so a node failure or a broken link would stop writes: {reason}")
+            });
+            self.probed_at = problem.is_none().then(Instant::now);
+            self.shared.problem("writing the witness", problem);
+        }
+        self.probed_at.is_some()
     }
 
     async fn save(&mut self, claim: Option<Claim>) -> Result<(), String> {
@@ -221,21 +330,29 @@ impl Task {
             let passed = timeout(BARRIER_TIMEOUT, try_join_all(barriers)).await;
             self.is_caught_up = matches!(passed, Ok(Ok(_)));
         }
-        if self.is_caught_up && shared.gate.version(peer) >= ProtocolVersion::V6 {
-            let is_seated = self.is_reachable && self.known.1.has_seat(self.seat);
+        // A record that seats a node with a claim would make its directory look like an old copy.
+        if self.is_caught_up && !self.is_alone() && shared.gate.version(peer) >= ProtocolVersion::V6
+        {
+            let is_seated = self.can_take_over();
             shared.calls.tell(peer, &Message::InSync { token: self.seat.token, is_seated });
         }
         let theirs = shared.seat_of(peer).map(|(seat, _)| seat);
         let is_granted = |record: &Record, seat| record.holder().is_none() && record.has_seat(seat);
         let record = &self.known.1;
         let is_settled = self.claim.is_none()
+            && !self.is_rolled_back()
             && theirs.is_none_or(|it| is_granted(record, it) && is_granted(record, self.seat));
         let is_read = self.refresh(if is_settled { IDLE_INTERVAL } else { RETRY_INTERVAL }).await;
-        let Some(theirs) = theirs.filter(|_| is_read) else { return Ok(()) };
+        let is_usable = is_read && self.probe().await;
+        let Some(theirs) = theirs.filter(|_| is_usable) else { return Ok(()) };
         // This node's groups can be outdated if another node holds a claim.
         let is_other =
             |it: Member| it != shared.me && shared.state().phase_of(it) != Some(Phase::Removed);
         if self.known.1.holder().is_some_and(is_other) {
+            return Ok(());
+        }
+        self.move_on().await;
+        if self.is_rolled_back() {
             return Ok(());
         }
         let own = self.is_in_sync().then_some(self.seat);
@@ -256,7 +373,10 @@ impl Task {
         if self.reached_at.elapsed() < delay && !shared.is_stopping(peer) {
             return Ok(());
         }
-        if !self.is_alone() && !self.try_claim().await? {
+        // A node that cannot write leaves the claim to its peer.
+        let may_continue =
+            self.is_alone() || (can_write(&shared.about()) && self.try_claim().await?);
+        if !may_continue {
             return Ok(());
         }
         // The peer may have returned meanwhile.
@@ -285,45 +405,5 @@ impl Task {
             "recorded in the witness that only this node is in sync; it continues alone"
         );
         Ok(true)
-    }
-
-    /// Updates the status and the problems.
-    fn report(&mut self, situation: &Situation, failure: Option<String>) {
-        let is_waiting = matches!(situation, Situation::Together(_)) && !self.is_in_sync();
-        let since = self.unseated_since.unwrap_or_else(Instant::now);
-        self.unseated_since = (is_waiting && self.is_reachable).then_some(since);
-        let shared = &self.shared;
-        let record = &self.known.1;
-        let holder = record.holder().filter(|holder| *holder != shared.me);
-        let obstacle = match (situation, holder) {
-            (Situation::Larger, _) => {
-                Some("the cluster has more than two nodes; remove witness.url".to_owned())
-            }
-            (Situation::Lost(..), Some(holder)) => Some(format!(
-                "this node is not in sync, because node {holder} has continued alone; start that \
-                 node, or repair the link to it"
-            )),
-            (Situation::Lost(peer, _), None) if self.is_reachable && !self.is_in_sync() => {
-                Some(format!(
-                    "this node cannot continue alone, because node {peer} has not recorded it as \
-                     in sync since it started; start that node, or repair the link to it"
-                ))
-            }
-            (Situation::Together(peer), _) if since.elapsed() >= SEATING_GRACE => Some(format!(
-                "node {peer} has not recorded this node as in sync; check that witness.url names \
-                 the same shared location on both nodes"
-            )),
-            _ => None,
-        };
-        shared.problem("failover", failure.or(obstacle));
-        let is_peer_seated = |peer| {
-            let asked = shared.seat_of(peer);
-            asked.is_some_and(|(seat, is_seated)| is_seated && record.has_seat(seat))
-        };
-        let protected = self.is_reachable
-            && record.has_seat(self.seat)
-            && matches!(situation, Situation::Together(peer) if is_peer_seated(*peer));
-        *lock(&shared.witness.status) =
-            Some(WitnessStatus { single_copy: false, reachable: self.is_reachable, protected });
     }
 }

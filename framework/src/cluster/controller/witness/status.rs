@@ -1,0 +1,75 @@
+//! What the witness task reports: its problems, its status and its part in the node's readiness.
+
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
+
+use tokio::time::Instant;
+
+use super::{Situation, Task};
+use crate::{cluster::model::witness::WitnessStatus, support::locks::lock};
+
+/// How long two nodes may take to seat each other before that is reported.
+const SEATING_GRACE: Duration = Duration::from_secs(10);
+
+impl Task {
+    /// Returns whether a claim would succeed, as far as this node knows.
+    pub(super) fn can_take_over(&self) -> bool {
+        let is_usable = self.is_reachable && self.probed_at.is_some() && !self.is_rolled_back();
+        is_usable && self.known.1.has_seat(self.seat)
+    }
+
+    pub(super) fn report(&mut self, situation: &Situation, failure: Option<String>) {
+        let obstacle = self.obstacle(situation);
+        let shared = &self.shared;
+        shared.problem("failover", failure.or(obstacle));
+        let is_peer_seated = |peer| {
+            let asked = shared.seat_of(peer);
+            asked.is_some_and(|(seat, is_seated)| is_seated && self.known.1.has_seat(seat))
+        };
+        let protected = self.can_take_over()
+            && matches!(situation, Situation::Together(peer) if is_peer_seated(*peer));
+        *lock(&shared.witness.status) =
+            Some(WitnessStatus { single_copy: false, reachable: self.is_reachable, protected });
+
+        // Two nodes that both lack a seat still serve, so that they can start without the witness.
+        let is_pair =
+            !matches!(situation, Situation::Larger) && shared.state().current().count() != 1;
+        self.is_starting &=
+            is_pair && !protected && !self.is_alone() && shared.started.elapsed() < SEATING_GRACE;
+        let is_behind = shared.peer_standing().is_some_and(|(_, peer)| {
+            is_pair && (peer.is_alone || (peer.is_in_sync && !self.is_in_sync()))
+        });
+        let awaits_seat = self.is_starting || is_behind;
+        shared.witness.awaits_seat.store(awaits_seat, Relaxed);
+    }
+
+    /// Returns why this node does not continue alone, or could not.
+    fn obstacle(&mut self, situation: &Situation) -> Option<String> {
+        let is_waiting = matches!(situation, Situation::Together(_)) && !self.is_in_sync();
+        let since = self.unseated_since.unwrap_or_else(Instant::now);
+        self.unseated_since = (is_waiting && self.is_reachable).then_some(since);
+        let holder = self.known.1.holder().filter(|holder| *holder != self.shared.me);
+        Some(match (situation, holder) {
+            (Situation::Larger, _) => {
+                "the cluster has more than two nodes; remove witness.url".to_owned()
+            }
+            _ if self.is_rolled_back() && !self.is_alone() => {
+                "the witness has gone back to an earlier state, as if it was restored or its share \
+                 is not mounted; this node cannot continue alone until both nodes have met again"
+                    .to_owned()
+            }
+            (Situation::Lost(..), Some(holder)) => format!(
+                "this node is not in sync, because node {holder} has continued alone; start that \
+                 node, or repair the link to it"
+            ),
+            (Situation::Lost(peer, _), None) if self.is_reachable && !self.is_in_sync() => format!(
+                "this node cannot continue alone, because node {peer} has not recorded it as in \
+                 sync since it started; start that node, or repair the link to it"
+            ),
+            (Situation::Together(peer), _) if since.elapsed() >= SEATING_GRACE => format!(
+                "node {peer} has not recorded this node as in sync; check that witness.url names \
+                 the same shared location on both nodes"
+            ),
+            _ => return None,
+        })
+    }
+}
