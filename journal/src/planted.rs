@@ -49,6 +49,10 @@ crate::planted_bugs! {
         LeaderOversleeps,
         /// A sweep of tiered history removes objects that a copy of the directory has claimed.
         ClaimsIgnored,
+        /// A copy of a directory takes its original's claims on tiered objects for its own.
+        CopyOwnsObjects,
+        /// A purge succeeds although the tier has the objects of logs that no member owns.
+        UnownedIgnored,
     }
 
     /// A deliberate bug in the scrub.

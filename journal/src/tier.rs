@@ -6,18 +6,24 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 
 /// The time between removing a log's claims on its objects and removing the objects. A process that
 /// still needs them, such as the original of a copied directory, claims them again meanwhile.
 #[doc(hidden)]
 pub const GRACE: Duration = Duration::from_secs(6);
 
+/// The time after which a running process publishes its claim under a new name. That tells its
+/// objects from those of a process that has stopped.
+#[doc(hidden)]
+pub const RENEWAL: Duration = Duration::from_secs(20);
+
 /// The settings of tiered history.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TierConfig {
     /// The location of the objects. If this is empty, no events move, and those that have moved
-    /// come back from the location that the log remembers.
+    /// come back from the location that the log remembers. Their objects stay there.
     pub url: String,
     /// The disk space for the whole log. Defaults to 16 GiB. It is exceeded while the store is
     /// unreachable or slower than the writes.
@@ -27,11 +33,20 @@ pub struct TierConfig {
     pub after_ms: u64,
     /// The memory for objects that were read. Defaults to 256 MiB.
     pub cache_bytes: u64,
+    /// How long the objects of a replaced file are kept for an old snapshot or a clone of the
+    /// volume. Defaults to 7 days. An erasure or a new encryption key ends that early.
+    pub keep_ms: u64,
 }
 
 impl Default for TierConfig {
     fn default() -> Self {
-        Self { url: String::new(), local_bytes: 16 << 30, after_ms: 0, cache_bytes: 256 << 20 }
+        Self {
+            url: String::new(),
+            local_bytes: 16 << 30,
+            after_ms: 0,
+            cache_bytes: 256 << 20,
+            keep_ms: 7 * 86_400_000,
+        }
     }
 }
 
@@ -72,6 +87,17 @@ pub trait TierStore: Send + Sync + 'static {
     fn problem(&self) -> Option<String> {
         None
     }
+
+    /// Brings [`unowned`](Self::unowned) up to date. Each purge waits for this.
+    fn survey(&self) -> BoxFuture<'static, Result<(), TierError>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    /// Returns the directories of other logs that no member and no running node owns. They may hold
+    /// this log's events, so no purge succeeds while there are any. Does not block.
+    fn unowned(&self) -> Vec<String> {
+        Vec::new()
+    }
 }
 
 /// The state of a node's tiered history.
@@ -92,6 +118,8 @@ pub struct TierStatus {
     pub downloaded_bytes: u64,
     /// What is wrong, in plain words.
     pub problems: Vec<String>,
+    /// Whether objects remain that only an operator can remove. No erasure completes until then.
+    pub has_leftovers: bool,
 }
 
 /// A journal's tiered history. See [`Journal::tier`](crate::Journal::tier).

@@ -520,6 +520,20 @@ tests:
           - {labels: '{alertname="DuractorBackupFailing"}', value: 1}
           - {labels: '{alertname="DuractorBackupStale"}', value: 1}
 
+  - name: A short outage of the tier fires no alert
+    interval: 1m
+    input_series:
+      - series: 'duractor_tier_problems{job="duractor", instance="a"}'
+        values: 1+0x10 0+0x4 1+0x25
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing", alertname="DuractorTierFailing"}
+        eval_time: 20m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing", alertname=~"DuractorTier.*"})
+        eval_time: 35m
+        exp_samples:
+          - {labels: '{alertname="DuractorTierFailing"}', value: 1}
+
   - name: Only a site's leader reports its lag
     interval: 1m
     input_series:

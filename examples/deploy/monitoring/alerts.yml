@@ -289,6 +289,14 @@ groups:
           summary: "Part of the backup keeps failing."
           runbook_url: docs/operating/runbooks.md#duractorbackupfailing
 
+      - alert: DuractorTierFailing
+        expr: duractor_tier_problems > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The tiered history of {{ $labels.instance }} has a problem."
+          runbook_url: docs/operating/runbooks.md#duractortierfailing
+
       - alert: DuractorSiteLagging
         expr: max by (job) (duractor_site_lag_seconds) > 60
         for: 5m

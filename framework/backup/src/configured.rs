@@ -11,7 +11,7 @@ use crate::{
     location::Location,
     restore::Target,
     site::{Site, SiteError, SiteLink},
-    store::Integrity,
+    store::{Integrity, overlap},
     tier::TierLocation,
     witness::Witness,
 };
@@ -59,6 +59,10 @@ impl BackupSetup {
             (!url.is_empty()).then(|| Location::open(url, None, Env::production())).transpose()
         };
         open(&config.tier.url)?;
+        if overlap(&config.tier.url, &config.backup.url) {
+            let reason = "tier.url and backup.url must not share a location".to_owned();
+            return Err(BackupError::InvalidUrl { reason });
+        }
         let url = &config.witness.url;
         let witness = (!url.is_empty()).then(|| Witness::open(url, &Env::production()));
         Ok(Self {

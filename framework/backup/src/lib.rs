@@ -40,6 +40,7 @@ mod archive;
 mod capture;
 mod catalog;
 mod configured;
+mod copy;
 mod error;
 mod format;
 mod location;
@@ -65,8 +66,9 @@ pub mod fuzzing {
 pub use archive::{Backup, BackupStatus, FullProgress};
 pub use catalog::{Catalog, FullBackup, RestoreRange};
 pub use configured::BackupSetup;
+pub use copy::Copied;
 pub use error::BackupError;
 pub use location::Location;
 pub use restore::{Progress, Restore, Restored, Target};
-pub use tier::TierLocation;
+pub use tier::{TierLocation, Unowned};
 pub use verify::{Verified, Verify};

@@ -108,7 +108,8 @@ impl Location {
     }
 
     /// Creates a location that spans 2 to 16 named stores, of which any `parity` can be lost.
-    /// Writes also need a majority of them. The stores must keep their order and their parity.
+    /// Writes also need a majority of them, except that backups continue in one of two mirrors. The
+    /// stores must keep their order and their parity.
     ///
     /// # Errors
     ///
@@ -219,7 +220,7 @@ impl Location {
         self.retry(|| request(name, self.store.size(name))).await
     }
 
-    async fn get(&self, name: &str) -> Result<Option<Bytes>, BackupError> {
+    pub(crate) async fn get(&self, name: &str) -> Result<Option<Bytes>, BackupError> {
         let mut sent = self.store.get(name);
         if let Ok(result) = timeout(REQUEST_TIMEOUT / 2, &mut sent).await {
             return result.map_err(|error| failed(name, error));

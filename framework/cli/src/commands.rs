@@ -34,6 +34,7 @@ use crate::{
         site::SiteCommand,
         stuck::{CallsCommand, DeliveriesCommand, QuarantineCommand},
         tenants::TenantsCommand,
+        tier::TierCommand,
         work::WorkCommand,
         workflows::WorkflowsCommand,
     },
@@ -264,6 +265,9 @@ enum ApiCommand {
         #[command(subcommand)]
         command: Option<ScrubCommand>,
     },
+    /// Remove unowned objects from tiered history
+    #[command(subcommand)]
+    Tier(TierCommand),
     /// Show the nodes' log filters, or change them until the next restart
     LogLevel {
         /// The new filter in RUST_LOG syntax, such as info,duractor=debug
@@ -430,6 +434,7 @@ impl ApiCommand {
             Self::Rebalance(command) => remote.rebalance(command).await,
             Self::Replication { factor, flags } => remote.replication(factor, flags).await,
             Self::Scrub { command } => remote.scrub(command).await,
+            Self::Tier(command) => remote.tier(command).await,
             Self::LogLevel { filter, node, why } => remote.log_level(filter, node, why).await,
             Self::Entities { command } => remote.entities(command).await,
             Self::Tenants { command } => remote.tenants(command).await,

@@ -14,7 +14,7 @@ const GROUPS: [(&str, &str); 10] = [
     ("Place shards", "transfer rebalance replication split"),
     ("Inspect and manage data", "entities query projections tenants erasures quarantine"),
     ("Inspect pending work", "deliveries calls workflows locks singletons schedules transactions"),
-    ("Back up and move data", "backup restore work export import site migrate"),
+    ("Back up and move data", "backup restore tier work export import site migrate"),
     ("Manage access and keys", "certs token whoami audit encryption"),
     ("Set up", "config completions openapi"),
 ];

@@ -21,6 +21,10 @@ section_with_defaults! {
         pub restore_if_empty: bool = false,
         /// Whether that restore leaves deliveries and reminders paused.
         pub restore_paused: bool = false,
+        /// The pause between two passes that read all backups back.
+        pub read_back_interval_ms: u64 = 3_600_000,
+        /// How many objects such a pass reads each minute. 0 means unlimited.
+        pub read_back_per_min: u64 = 15,
     }
 }
 

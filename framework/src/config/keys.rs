@@ -323,6 +323,12 @@ pub const KEYS: &[Key] = &[
         "Age at which events move regardless of space; 0 for never",
     ),
     key("tier.cache_bytes", "268435456", Number(64 << 10, 1 << 40), "Memory for tiered events"),
+    key(
+        "tier.keep_ms",
+        "604800000",
+        Number(0, 3_153_600_000_000),
+        "How long replaced objects are kept for old snapshots of the volume",
+    ),
     key("backup.url", "", Path, "Where backups are written; enables continuous backup"),
     key("backup.interval_ms", "1000", Number(50, 3_600_000), "Time between two restore points"),
     key(
@@ -360,6 +366,18 @@ pub const KEYS: &[Key] = &[
         "false",
         Switch,
         "Leave deliveries and reminders paused after that restore",
+    ),
+    key(
+        "backup.read_back_interval_ms",
+        "3600000",
+        Number(0, 31_536_000_000),
+        "Pause between two passes that read all backups back",
+    ),
+    key(
+        "backup.read_back_per_min",
+        "15",
+        Number(0, 1 << 30),
+        "Objects that such a pass reads each minute; 0 for no limit",
     ),
     key("admin.listen", "", Address, "Address of the admin API, the dashboard and the metrics"),
     key("admin.token", "", Path, "A bearer token with all rights"),

@@ -15,6 +15,8 @@ section_with_defaults! {
         pub after_ms: u64,
         /// The memory for events that were read from the store.
         pub cache_bytes: u64 = TierConfig::default().cache_bytes,
+        /// How long replaced objects are kept for an old snapshot or a clone of the volume.
+        pub keep_ms: u64 = TierConfig::default().keep_ms,
     }
 }
 
@@ -24,5 +26,6 @@ impl TierSection {
         tier.local_bytes = self.local_bytes;
         tier.after_ms = self.after_ms;
         tier.cache_bytes = self.cache_bytes;
+        tier.keep_ms = self.keep_ms;
     }
 }

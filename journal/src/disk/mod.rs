@@ -69,6 +69,14 @@ pub trait Disk: Send + Sync + 'static {
         let _ = dir;
         Ok(Vec::new())
     }
+
+    /// Returns a number that differs between a directory and a copy of it, and that stays the same
+    /// across restarts. Tiered history uses it to keep a copy from removing its original's objects.
+    /// Defaults to a constant, with which a copy passes for its original.
+    fn identity(&self, dir: &Path) -> io::Result<u64> {
+        let _ = dir;
+        Ok(0)
+    }
 }
 
 /// Creates a directory and its missing parents so that they survive a crash.

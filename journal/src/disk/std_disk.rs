@@ -1,10 +1,13 @@
 use std::{
     fs::{self, DirBuilder, DirEntry, File, OpenOptions},
     io,
-    os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt},
+    os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt},
     path::Path,
     sync::Arc,
+    time::UNIX_EPOCH,
 };
+
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Disk, DiskFile, DiskLock};
 
@@ -70,6 +73,17 @@ impl Disk for StdDisk {
             return Err(rustix::io::Errno::NOSPC.into());
         }
         Ok(())
+    }
+
+    /// Hashes the inode, the birth time and the path. A snapshot of the file system keeps the first
+    /// two. The device number is left out, because it can change with each mount.
+    fn identity(&self, dir: &Path) -> io::Result<u64> {
+        let metadata = fs::metadata(dir)?;
+        let born = metadata.created().ok().and_then(|it| it.duration_since(UNIX_EPOCH).ok());
+        let mut bytes = fs::canonicalize(dir)?.into_os_string().into_encoded_bytes();
+        bytes.extend(metadata.ino().to_le_bytes());
+        bytes.extend(born.unwrap_or_default().as_nanos().to_le_bytes());
+        Ok(xxh3_64(&bytes))
     }
 
     fn allow_open_files(&self) {

@@ -16,3 +16,5 @@ pub use payloads::log_payload;
 pub use protected::{
     contents_of, damage, file_of, key_envelope, key_file, keyring, packed_block, packed_file,
 };
+
+pub use crate::log::segment::tier::{objects::fuzz as tier_streams, record::fuzz as tier_record};

@@ -2,7 +2,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, OnceLock, PoisonError,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
@@ -11,12 +11,12 @@ use std::{
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{
-    segment::tier::link::unavailable,
+    segment::tier::{claims::Swept, link::unavailable},
     state::{open::check_removals, shared::LogContext},
 };
 use crate::{
     error::JournalError,
-    tier::{GRACE, Tier, TierStatus, TierStore},
+    tier::{Tier, TierStatus, TierStore},
     wait::until,
 };
 
@@ -30,9 +30,8 @@ pub(crate) struct LogTier(Arc<Inner>);
 
 struct Inner {
     shared: Arc<LogContext>,
-    sweeps_from: OnceLock<Instant>,
-    /// Why unused objects remain.
-    leftover: Mutex<Option<JournalError>>,
+    /// The outcome of the last sweep.
+    swept: Mutex<Result<Swept, JournalError>>,
     /// Whether all events have come back after tiering was turned off.
     has_left: AtomicBool,
 }
@@ -41,9 +40,12 @@ impl LogTier {
     /// Returns `None` if the log has nothing to do with a store.
     pub(super) fn new(shared: &Arc<LogContext>) -> Option<Self> {
         let is_used = !shared.claims.url.is_empty() || tiered_bytes(shared).is_some();
-        let (sweeps_from, leftover, has_left) = Default::default();
-        let shared = shared.clone();
-        is_used.then(|| Self(Arc::new(Inner { shared, sweeps_from, leftover, has_left })))
+        let (shared, swept) = (shared.clone(), Mutex::new(Ok(Swept::All)));
+        is_used.then(|| Self(Arc::new(Inner { shared, swept, has_left: false.into() })))
+    }
+
+    fn swept(&self) -> MutexGuard<'_, Result<Swept, JournalError>> {
+        self.0.swept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn is_in_use(&self) -> bool {
@@ -51,7 +53,7 @@ impl LogTier {
     }
 
     async fn run(self) {
-        let Inner { shared, sweeps_from, leftover, has_left } = &*self.0;
+        let Inner { shared, has_left, .. } = &*self.0;
         let claims = &shared.claims;
         // An earlier process may have left objects.
         let mut is_dirty = true;
@@ -59,26 +61,20 @@ impl LogTier {
         while !shared.is_stopped() {
             if claims.probe(tiered_bytes(shared).is_some()).is_ok() {
                 shared.work.notify_one();
-                is_dirty |= claims.take_released();
+                // A purge may have left objects too.
+                is_dirty |= claims.take_released() || !matches!(*self.swept(), Ok(Swept::All));
                 let began = Instant::now();
-                let outcome = match sweeps_from.get() {
-                    None => Some(claims.remove_old_claims().map(|_| {
-                        sweeps_from.get_or_init(|| Instant::now() + GRACE);
-                    })),
-                    Some(from) if is_dirty && began >= pause_until.max(*from) => {
-                        let swept = self.sweep(true);
+                match claims.sweeps_from() {
+                    None => *self.swept() = claims.remove_old_claims().map(|_| Swept::All),
+                    Some(from) if is_dirty && began >= pause_until.max(from) => {
+                        let swept = self.sweep(true).ok();
+                        is_dirty = swept != Some(Swept::All);
                         // Listing a large store is slow and has a price.
-                        pause_until = Instant::now() + MAX_PAUSE.min(100 * began.elapsed());
-                        is_dirty = swept.is_err();
-                        Some(swept)
+                        if swept != Some(Swept::Postponed) {
+                            pause_until = Instant::now() + MAX_PAUSE.min(100 * began.elapsed());
+                        }
                     }
-                    Some(_) => None,
-                };
-                if let Some(outcome) = outcome {
-                    // A file that is being replaced only postpones the sweep.
-                    let problem =
-                        outcome.err().filter(|it| matches!(it, JournalError::Tier { .. }));
-                    *leftover.lock().unwrap_or_else(PoisonError::into_inner) = problem;
+                    Some(_) => {}
                 }
                 let is_off = shared.config.tier.url.is_empty();
                 if is_off && !is_dirty && self.leave() {
@@ -95,39 +91,69 @@ impl LogTier {
         let shared = &self.0.shared;
         // The last file may have been released since the last sweep.
         tiered_bytes(shared).is_none()
-            && self.sweep(false).is_ok()
+            && self.sweep(false).ok() == Some(Swept::All)
             && shared.claims.leave().unwrap_or(false)
     }
 
-    fn sweep(&self, with_readers: bool) -> Result<(), JournalError> {
+    fn sweep(&self, with_readers: bool) -> Result<Swept, JournalError> {
         let shared = &self.0.shared;
         let removed = || {
             shared.check_open()?;
             check_removals(&*shared.env.disk, shared.dir(), &shared.files, |_, sealed| sealed)
         };
-        match shared.claims.sweep(with_readers, removed)? {
-            None => Ok(()),
-            Some(claim) => Err(unavailable(format_args!(
-                "another copy of this node's directory keeps objects that this node no longer \
-                 needs; if that copy no longer exists, delete {claim} in {}",
-                shared.claims.url
-            ))),
+        let swept = shared.claims.sweep(with_readers, removed);
+        // A file that is being replaced only postpones the sweep.
+        if matches!(swept, Ok(Swept::All | Swept::Held(_)) | Err(JournalError::Tier { .. })) {
+            self.swept().clone_from(&swept);
         }
+        swept
     }
 
-    /// Removes the objects of all replaced files, even if readers still use them.
+    /// Removes the objects of all replaced files, even if they are kept or readers still use them.
+    /// Fails while the location has others that may hold this log's events.
     pub(super) async fn purge(&self) -> Result<(), JournalError> {
         if !self.is_in_use() {
             return Ok(());
         }
-        let Inner { shared, sweeps_from, .. } = &*self.0;
-        shared.claims.link.usable()?;
-        sleep_until(
-            *sweeps_from.get().ok_or_else(|| unavailable("the store has not been listed yet"))?,
-        )
-        .await;
-        let tier = self.clone();
-        shared.env.offload(move || tier.sweep(false)).await.unwrap_or(Err(JournalError::Closed))
+        let shared = &self.0.shared;
+        let store = shared.claims.link.usable()?;
+        let mut swept = Swept::Postponed;
+        while swept == Swept::Postponed {
+            let from = shared.claims.sweeps_from();
+            sleep_until(from.ok_or_else(|| unavailable("the store has not been listed yet"))?)
+                .await;
+            let tier = self.clone();
+            let sweep = move || {
+                tier.0.shared.claims.release_kept(0);
+                tier.sweep(false)
+            };
+            swept = shared.env.offload(sweep).await.unwrap_or(Err(JournalError::Closed))?;
+        }
+        if swept == Swept::All && !planted!(UnownedIgnored) {
+            store.survey().await.map_err(unavailable)?;
+        }
+        self.leftovers(Some(swept)).map_or(Ok(()), |it| Err(unavailable(it)))
+    }
+
+    /// Describes the objects that remain after a sweep until an operator removes them.
+    fn leftovers(&self, swept: Option<Swept>) -> Option<String> {
+        let claims = &self.0.shared.claims;
+        let unowned = claims.link.store.get()?.unowned();
+        let what = match swept {
+            Some(Swept::Held(count)) => format!(
+                "{count} objects that this node no longer needs are kept, because its data \
+                 directory was copied, moved or upgraded, or tier.url was unset"
+            ),
+            _ if unowned.is_empty() || planted!(UnownedIgnored) => return None,
+            _ => format!(
+                "no member owns the objects of the logs {}, as after a restore",
+                unowned.join(", ")
+            ),
+        };
+        Some(format!(
+            "{what}; if no stopped node, such as the original of a test copy, still needs them, run \
+             `duractor tier clean`"
+        ))
     }
 }
 
@@ -139,14 +165,16 @@ fn tiered_bytes(shared: &LogContext) -> Option<u64> {
 
 impl Tier for LogTier {
     fn status(&self) -> TierStatus {
-        let Inner { shared, leftover, .. } = &*self.0;
+        let shared = &self.0.shared;
         let link = &shared.claims.link;
         let store = link.store.get();
-        let leftover = || leftover.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let failure = link.usable().err().or_else(leftover).map(|error| error.to_string());
-        let mut problems = Vec::from_iter(failure);
-        problems
-            .extend(store.and_then(|it| it.problem()).map(|it| format!("tiered history: {it}")));
+        let swept = self.swept().clone();
+        let leftovers = self.leftovers(swept.clone().ok());
+        let has_leftovers = leftovers.is_some();
+        let failure = link.usable().err().or(swept.err());
+        let mut problems = Vec::from_iter(failure.map(|error| error.to_string()));
+        let findings = leftovers.into_iter().chain(store.and_then(|it| it.problem()));
+        problems.extend(findings.map(|it| format!("tiered history: {it}")));
         let tier = &shared.config.tier;
         if tier.url.is_empty() && shared.full.rewriting.remaining().is_some() {
             problems.push("the disk has no space for the events in tiered history".to_owned());
@@ -161,6 +189,7 @@ impl Tier for LogTier {
             uploaded_bytes: link.uploaded.load(Relaxed),
             downloaded_bytes: link.downloaded.load(Relaxed),
             problems,
+            has_leftovers,
         }
     }
 

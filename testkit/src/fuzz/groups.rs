@@ -79,11 +79,13 @@ groups! {
         snapshot::store_file,
         |data| run(duractor_admin::audit::fuzz_encrypted, data),
     ];
-    /// Fuzzes the objects of a backup.
+    /// Fuzzes the objects of a backup, and the local records of tiered history.
     backup_object, 2 * SERDE, [
         |data| run(backup::envelope, data),
         |data| run(backup::data, data),
         |data| run(backup::fragment, data),
+        journal::tier_record,
+        journal::tier_streams,
     ];
     /// Fuzzes the messages between sites.
     site_message, 2 * SERDE, [|data| run(duractor_backup::site::fuzz_wire, data)];

@@ -25,6 +25,10 @@ pub struct Backups {
     /// location, and until they have been checked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spare_locations: Option<usize>,
+    /// When the archiver last finished reading all backups back. Absent if it has not done so since
+    /// the nodes started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_back_ms: Option<u64>,
 }
 
 /// A complete full backup.

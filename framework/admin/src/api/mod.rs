@@ -25,6 +25,7 @@ mod site;
 mod stats;
 mod status;
 mod tenants;
+mod tier;
 mod top;
 mod workflows;
 
@@ -50,5 +51,6 @@ pub use site::*;
 pub use stats::*;
 pub use status::*;
 pub use tenants::*;
+pub use tier::*;
 pub use top::*;
 pub use workflows::*;

@@ -70,6 +70,7 @@ fn respond(status: Result<BackupStatus, BackupError>) -> ApiResult<Backups> {
         running,
         problems: status.problems,
         spare_locations: status.spare_locations,
+        read_back_ms: status.read_back.map(|time| time.0),
         ..status.catalog.into()
     }))
 }

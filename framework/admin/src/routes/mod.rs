@@ -21,6 +21,7 @@ mod scrub;
 mod site;
 mod split;
 mod status;
+mod tier;
 
 pub(crate) use meta::Document;
 pub(crate) use probes::readiness;
@@ -47,6 +48,7 @@ pub(crate) fn register(registry: &mut Registry) {
     site::register(registry);
     split::register(registry);
     status::register(registry);
+    tier::register(registry);
 }
 
 /// Returns the node number of a member that is written like `2.1`.

@@ -164,6 +164,8 @@ impl Answer for GetView {
             problems.push("the disk is almost full; enlarge it or free some space".to_owned());
         }
         problems.extend(journal.tier().into_iter().flat_map(|tier| tier.status().problems));
+        let of_backups = context.backup.get().into_iter().flat_map(|it| it.local_problems());
+        problems.extend(of_backups.map(|problem| format!("backups: {problem}")));
         problems.extend(super::encryption::problems(&context, &node));
         problems.extend(context.policy().problems.iter().cloned());
         problems.extend(quarantine_problem(&node));

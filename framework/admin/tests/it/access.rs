@@ -18,7 +18,9 @@ fn allowed(method: &str, path: &str) -> &'static [&'static str] {
         // None of these users is an admin who may also read payloads.
         "post" if ends_with(&["/peer"]) => &[],
         "get" => &["viewer", "payloads", "operator", "admin"],
-        _ if ends_with(&["/erase", "/reset", "/forget", "/take-over", "/split"]) => &["admin"],
+        _ if ends_with(&["/erase", "/reset", "/forget", "/take-over", "/split", "/clean"]) => {
+            &["admin"]
+        }
         _ if ends_with(&["/decommission", "/remove", "/skip-absent-voters", "/replication"]) => {
             &["admin"]
         }

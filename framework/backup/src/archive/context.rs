@@ -17,6 +17,9 @@ use crate::{
     location::Location,
 };
 
+/// How far the newest restore point may lag before that is a problem.
+const STALE_AFTER: Duration = Duration::from_secs(10);
+
 pub(super) struct Context {
     pub(super) node: Node,
     pub(super) holder: Arc<Holder>,
@@ -90,6 +93,12 @@ impl Context {
         Duration::from_millis(self.settings.interval_ms.saturating_mul(2).saturating_add(1000))
     }
 
+    /// Returns the time between two checks of the newest objects.
+    pub(super) fn watch_interval(&self) -> Duration {
+        let wanted = Duration::from_millis(self.settings.read_back_interval_ms);
+        wanted.clamp(Head::MIN_INTERVAL, 4 * Head::MIN_INTERVAL)
+    }
+
     /// Points the head at the newest manifest, unless another writer may have continued.
     pub(super) async fn write_head(&self) {
         let _turn = self.head.lock().await;
@@ -105,6 +114,21 @@ impl Context {
             location.put(names::HEAD, location.seal_json(names::HEAD, &head).await?).await
         };
         self.note(Activity::Heartbeat, put.await);
+    }
+
+    /// Returns what keeps failing. Only the leader has any problems.
+    pub(super) fn problems(&self, state: &State) -> Vec<String> {
+        let mut problems = state.problems.reported();
+        // A store that does not respond causes no error for a long time.
+        let age = state.status.catalog.newest().map(|newest| self.now().since(newest));
+        let limit = STALE_AFTER + 2 * Duration::from_millis(self.settings.interval_ms);
+        if let Some(age) = age.filter(|age| *age > limit && state.writes)
+            && problems.is_empty()
+            && state.status.running.is_none()
+        {
+            problems.push(format!("the newest restore point is {} s old", age.as_secs()));
+        }
+        problems
     }
 
     /// Records the outcome of an attempt.

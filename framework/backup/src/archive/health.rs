@@ -1,8 +1,8 @@
 //! Reading the location back, and repairing it.
 //!
-//! The newest objects are checked every few seconds. The head and the erasures are rewritten from
+//! The newest objects are checked a few times a minute. The head and the erasures are rewritten from
 //! memory, and the loss of the newest manifest ends the session, so that the location is claimed
-//! again. All other objects are read in passes. If the newest point needs an unreadable one, a new
+//! again. All other objects are read in passes, on a budget. If the newest point needs an unreadable one, a new
 //! full backup is taken. The points that need a lost object are then unlisted. Those that lack only
 //! a key stay listed, and remain a problem, because the key may come back.
 
@@ -10,7 +10,7 @@ use std::{future::pending, time::Duration};
 
 use duractor_journal::{Timestamp, encryption::Keyring};
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{claim::HEARTBEAT, session::Session, status::Activity};
 use crate::{
@@ -63,14 +63,18 @@ impl Session {
         if planted!(UnreadHealth) {
             return pending().await;
         }
-        let mut pause = HEARTBEAT;
+        let usual = self.context.watch_interval();
+        let mut pause = usual;
         loop {
             sleep(pause).await;
             let began = Instant::now();
             let checked = self.check_tip().await;
             // A request that hangs says nothing about the size of the objects.
-            pause =
-                if checked.is_ok() { pause_after(began).min(12 * HEARTBEAT) } else { HEARTBEAT };
+            pause = if checked.is_ok() {
+                pause_after(began).clamp(usual, 12 * HEARTBEAT)
+            } else {
+                HEARTBEAT
+            };
             if let Some(Err(error)) = self.context.note(Activity::Watch, checked) {
                 return error;
             }
@@ -142,7 +146,16 @@ impl Session {
                 backoff = (4 * backoff).min(Duration::from_secs(3600));
             } else {
                 backoff = Duration::from_millis(250);
-                sleep(pause_after(began)).await;
+                let now = context.now();
+                context.state().status.read_back = Some(now);
+                let interval = Duration::from_millis(context.settings.read_back_interval_ms);
+                // A problem must not outlast its cause for long.
+                let is_healthy = context.state().problems.reported().is_empty();
+                let pause = match context.settings.read_back_per_min {
+                    0 => pause_after(began),
+                    _ => HEARTBEAT,
+                };
+                sleep(if is_healthy { pause.max(interval) } else { pause }).await;
                 // A write that timed out may have arrived after the last sweep.
                 self.change(|work| work.sweep_erasures = true);
             }
@@ -250,11 +263,21 @@ impl Session {
         Ok(())
     }
 
-    /// Repeats a read until the store responds.
+    /// Waits until the budget allows a read, and repeats it until the store responds.
     async fn read<T, F>(&self, attempt: impl Fn() -> F) -> Result<T>
     where
         F: Future<Output = Result<T>>,
     {
+        let per_min = self.context.settings.read_back_per_min;
+        if let Some(cost) = 60_000_000_000_u64.checked_div(per_min).map(Duration::from_nanos) {
+            let at = {
+                let next = &mut self.work().next_read;
+                let at = next.map_or(Instant::now(), |next| next.max(Instant::now()));
+                *next = Some(at + cost);
+                at
+            };
+            sleep_until(at).await;
+        }
         self.context.retry(Activity::Read, || attempt().map(finding)).await
     }
 }

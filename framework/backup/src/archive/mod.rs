@@ -46,8 +46,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a leader's shutdown waits for its last writes to be archived.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
-/// How far the newest restore point may lag before that is a problem.
-const STALE_AFTER: Duration = Duration::from_secs(10);
 /// How long [`Backup::create`] waits for a problem to end.
 const PROBLEM_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -92,6 +90,13 @@ impl Backup {
     /// Returns [`BackupError::Unavailable`] if no leader responds within a few seconds.
     pub async fn status(&self) -> Result<BackupStatus, BackupError> {
         self.request(Request::Status).await
+    }
+
+    /// Returns the [problems](BackupStatus::problems) if this node is the leader, and otherwise
+    /// none. Makes no request.
+    #[must_use]
+    pub fn local_problems(&self) -> Vec<String> {
+        self.0.problems(&self.0.state())
     }
 
     /// Asks for a full backup that restores the time `since` or a later one, and returns without
@@ -279,14 +284,7 @@ impl Call<BackupStatus> for Request {
         }
         context.changed.notify_waiters();
         let location = context.location.name().to_owned();
-        let mut problems = state.problems.reported();
-        // A store that does not respond causes no error for a long time.
-        let age = now.since(newest);
-        let interval = Duration::from_millis(context.settings.interval_ms);
-        let is_stale = newest > Timestamp(0) && age > STALE_AFTER + 2 * interval;
-        if is_stale && problems.is_empty() && state.status.running.is_none() && state.writes {
-            problems.push(format!("the newest restore point is {} s old", age.as_secs()));
-        }
+        let problems = context.problems(&state);
         let active = state.writes;
         let spare_locations = state.status.spare_locations.filter(|_| active);
         Ok(BackupStatus {

@@ -96,7 +96,8 @@ impl Session {
                 Ok(false) => {}
                 Err(error) => scrub.publish(0, Some(error.0)),
             }
-            sleep(HEARTBEAT).await;
+            let is_intact = context.state().status.spare_locations == Some(store.parity());
+            sleep(if is_intact { context.watch_interval() } else { HEARTBEAT }).await;
         }
     }
 }
@@ -199,6 +200,9 @@ impl Scrub<'_> {
         let obstacles = self.survey_error.iter().chain(stalled);
         redundancy.faults.extend(obstacles.map(|error| format!("cannot repair: {error}")));
         let problem = (!redundancy.faults.is_empty()).then(|| redundancy.to_string());
+        if is_complete && problem.is_none() {
+            self.store.mark_level().await?;
+        }
         if is_complete || problem.is_some() {
             self.publish(redundancy.spare_locations, problem);
         }

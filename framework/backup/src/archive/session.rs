@@ -80,6 +80,8 @@ pub(super) struct Work {
     pub(super) sweep_expired: bool,
     /// The rate limit allows the next step from this moment.
     throttled_until: Option<Instant>,
+    /// The budget for reading back allows the next read from this moment.
+    pub(super) next_read: Option<Instant>,
 }
 
 /// The result of a copy.

@@ -34,6 +34,9 @@ pub struct BackupStatus {
     /// How many more [redundant](crate::Location::redundant()) locations can be lost without losing
     /// a backup. `None` for a single location, and until the archiver has checked them.
     pub spare_locations: Option<usize>,
+    /// When the archiver last finished reading all backups back. `None` if it has not done so since
+    /// the nodes started.
+    pub read_back: Option<Timestamp>,
 }
 
 /// The progress of a full backup.

@@ -8,6 +8,7 @@
 //! it is mounted again, so that the store is not taken for one that was emptied.
 
 use std::{
+    collections::BTreeSet,
     fs,
     io::{self, ErrorKind},
     os::unix::fs::MetadataExt,
@@ -65,7 +66,7 @@ fn find(root: &Path, dir: &str, found: &mut Vec<String>) -> io::Result<()> {
     };
     for entry in entries {
         let entry = entry?;
-        let name = format!("{dir}/{}", entry.file_name().to_string_lossy());
+        let name = Path::new(dir).join(entry.file_name()).to_string_lossy().into_owned();
         if is_temporary(&name) {
             found.push(name);
         } else if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
@@ -73,6 +74,17 @@ fn find(root: &Path, dir: &str, found: &mut Vec<String>) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Names the cause if a conditional write has failed as it does without hard links.
+fn explain_link(StoreError(reason): StoreError) -> StoreError {
+    let causes = ["Operation not permitted", "Operation not supported", "Function not implemented"];
+    StoreError(match causes.iter().any(|cause| reason.contains(cause)) {
+        true => {
+            format!("{reason}; the directory needs hard links, which some SMB and FUSE mounts lack")
+        }
+        false => reason,
+    })
 }
 
 fn remove(path: &Path) -> io::Result<()> {
@@ -140,7 +152,7 @@ impl Store for Directory {
     }
 
     fn create<'a>(&'a self, name: &'a str, contents: Bytes) -> StoreFuture<'a, bool> {
-        self.mounted(self.objects.create(name, contents))
+        self.mounted(Box::pin(self.objects.create(name, contents).map_err(explain_link)))
     }
 
     fn delete(&self, names: Vec<String>) -> StoreFuture<'_, ()> {
@@ -166,6 +178,10 @@ impl Store for Directory {
             Ok(stream::iter(found).map(Ok))
         });
         objects.chain(files.try_flatten_stream()).boxed()
+    }
+
+    fn dirs(&self) -> StoreFuture<'_, BTreeSet<String>> {
+        self.mounted(self.objects.dirs())
     }
 
     fn may_be_unmounted(&self) -> bool {

@@ -50,7 +50,7 @@ impl Store for MemoryStore {
     }
 
     fn list(&self, dir: &str, after: &str) -> BoxStream<'static, Result<String, StoreError>> {
-        let prefix = format!("{dir}/");
+        let prefix = if dir.is_empty() { String::new() } else { format!("{dir}/") };
         let wanted = |name: &&String| name.starts_with(&prefix) && name.as_str() > after;
         let names: Vec<_> = self.objects().keys().filter(wanted).cloned().map(Ok).collect();
         stream::iter(names).boxed()

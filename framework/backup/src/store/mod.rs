@@ -6,16 +6,20 @@ mod objects;
 mod redundant;
 mod url;
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
-use futures_util::{future::BoxFuture, stream::BoxStream};
+use futures_util::{
+    TryStreamExt,
+    future::{BoxFuture, ready},
+    stream::BoxStream,
+};
 
 pub use self::{memory::MemoryStore, redundant::Redundancy};
 pub(crate) use self::{
     objects::is_permanent,
     redundant::{Redundant, Stalled},
-    url::{Integrity, open, open_list},
+    url::{Integrity, open, open_list, overlap},
 };
 
 /// The rate below which a transfer whose progress is unknown counts as stalled.
@@ -53,8 +57,16 @@ pub trait Store: Send + Sync + 'static {
     /// Removes objects. Those that do not exist are ignored.
     fn delete(&self, names: Vec<String>) -> StoreFuture<'_, ()>;
 
-    /// Returns the names below a directory that sort after `after`, in any order.
+    /// Returns the names below a directory that sort after `after`, in any order. An empty `dir`
+    /// means the whole store.
     fn list(&self, dir: &str, after: &str) -> BoxStream<'static, Result<String, StoreError>>;
+
+    /// Returns the top-level directories, which may include empty ones. Defaults to listing the
+    /// whole store.
+    fn dirs(&self) -> StoreFuture<'_, BTreeSet<String>> {
+        let dir = |name: String| ready(Ok(name.split_once('/').map(|(dir, _)| dir.to_owned())));
+        Box::pin(self.list("", "").try_filter_map(dir).try_collect())
+    }
 
     /// Returns whether the store looks empty when it is absent, like a share that is not mounted. A
     /// restore at startup then [needs a mark](crate::Location::init). Defaults to `false`.

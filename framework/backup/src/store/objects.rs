@@ -1,6 +1,7 @@
 //! A [`Store`] on top of the `object_store` crate.
 
 use std::{
+    collections::BTreeSet,
     sync::atomic::{AtomicBool, Ordering::Relaxed},
     time::Duration,
 };
@@ -8,7 +9,8 @@ use std::{
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, future::ready, stream, stream::BoxStream};
 use object_store::{
-    Error, GetResultPayload, ObjectStore, ObjectStoreExt, PutMode, path::Path, prefix::PrefixStore,
+    Error, GetResultPayload, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, path::Path,
+    prefix::PrefixStore,
 };
 
 use super::{Store, StoreError, StoreFuture, transfer_time};
@@ -125,7 +127,18 @@ impl Store for Objects {
             "" => self.store.list(Some(&dir.into())),
             _ => self.store.list_with_offset(Some(&dir.into()), &after.into()),
         };
-        listed.map(|meta| meta.map(|meta| meta.location.into()).map_err(failed)).boxed()
+        let next = async |mut listed: BoxStream<'static, Result<ObjectMeta, Error>>| {
+            let meta = step(0, listed.try_next()).await.map_err(failed)?;
+            Ok(meta.map(|meta| (meta.location.into(), listed)))
+        };
+        stream::try_unfold(listed, next).boxed()
+    }
+
+    fn dirs(&self) -> StoreFuture<'_, BTreeSet<String>> {
+        Box::pin(async move {
+            let listed = step(0, self.store.list_with_delimiter(None)).await.map_err(failed)?;
+            Ok(listed.common_prefixes.into_iter().map(String::from).collect())
+        })
     }
 
     fn retains_versions(&self) -> bool {

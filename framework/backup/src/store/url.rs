@@ -7,7 +7,10 @@ use object_store::{ObjectStore, local::LocalFileSystem, path::Path, prefix::Pref
 use url::Url;
 
 use super::{Store, directory::Directory, objects::Objects, redundant::Redundant};
-use crate::error::BackupError;
+use crate::{
+    error::BackupError,
+    format::names::{DATA, ERASURES, FULL, MANIFESTS},
+};
 
 /// How a damaged upload is detected.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -26,6 +29,38 @@ fn invalid(reason: impl ToString) -> BackupError {
 fn is_list(text: &str) -> bool {
     let starts = ["file://", "s3://", "gs://", "az://", "parity="];
     text.split([',', ';', ' ']).skip(1).any(|part| starts.iter().any(|it| part.starts_with(it)))
+}
+
+/// Returns a URL's scheme and bucket, its endpoint, and its decoded path.
+fn place_of(url: &str) -> Result<(String, Option<String>, Path), BackupError> {
+    let url = Url::parse(url).map_err(invalid)?;
+    let endpoint = url.query_pairs().find(|(name, _)| name == "endpoint");
+    let endpoint = endpoint.map(|(_, value)| value.trim_end_matches('/').to_owned());
+    let path = Path::from_url_path(url.path()).map_err(invalid)?;
+    Ok((url[..url::Position::BeforePath].to_owned(), endpoint, path))
+}
+
+/// Returns whether a tier would use a backup's objects or the other way round: if two of their
+/// locations are equal, or one is in a directory that the other lists.
+pub(crate) fn overlap(tier: &str, backup: &str) -> bool {
+    let places = |text: &str| {
+        let parts =
+            if is_list(text) { text.split(',').map(str::trim).collect() } else { vec![text] };
+        Vec::from_iter(parts.into_iter().filter_map(|it| place_of(it).ok()))
+    };
+    let is_in = |inner: &Path, outer: &Path, is_listed: fn(&str) -> bool| {
+        inner
+            .prefix_match(outer)
+            .is_some_and(|mut rest| rest.next().is_none_or(|it| is_listed(it.as_ref())))
+    };
+    let of_backup = |dir: &str| [MANIFESTS, DATA, FULL, ERASURES].contains(&dir);
+    let of_tier = |dir: &str| ["members", "sites"].contains(&dir) || dir.parse::<u64>().is_ok();
+    places(tier).iter().any(|tier| {
+        places(backup).iter().any(|backup| {
+            (&tier.0, &tier.1) == (&backup.0, &backup.1)
+                && (is_in(&tier.2, &backup.2, of_backup) || is_in(&backup.2, &tier.2, of_tier))
+        })
+    })
 }
 
 /// Opens a list such as `URL, URL, URL, parity=1`. Returns `None` if the text is a single URL.
@@ -54,11 +89,7 @@ pub(crate) fn open_list(
             BackupError::InvalidUrl { reason } => invalid(format!("in URL {number}, {reason}")),
             other => other,
         })?;
-        let url = Url::parse(part).map_err(invalid)?;
-        let endpoint = url.query_pairs().find(|(name, _)| name == "endpoint");
-        let endpoint = endpoint.map(|(_, value)| value.trim_end_matches('/').to_owned());
-        let path = Path::from_url_path(url.path()).map_err(invalid)?;
-        let place = (url[..url::Position::BeforePath].to_owned(), endpoint, path);
+        let place = place_of(part)?;
         if places.contains(&place) {
             return Err(invalid(format!("{part} is in the list twice")));
         }
@@ -197,6 +228,21 @@ mod tests {
             let error =
                 open(url, Integrity::Server, &Env::production()).err().expect(url).to_string();
             assert!(error.contains(cause) && !error.contains("hunter2"), "{url}: {error}");
+        }
+    }
+
+    #[test]
+    fn tier_and_backups_overlap_if_one_lists_the_other() {
+        for (tier, backup, expected) in [
+            ("file:///a/%78", "file:///a/x/", true),
+            ("file:///b, file:///a/x/data", "file:///a/x", true),
+            ("s3://a/x", "s3://b/x, s3://a/x/2027/orders, parity=1", true),
+            ("s3://a/x/tier", "s3://a/x", false),
+            ("s3://a/x", "s3://a/xy", false),
+            ("s3://a/x", "s3://a/x?endpoint=http://other", false),
+            ("", "", false),
+        ] {
+            assert_eq!(overlap(tier, backup), expected, "{tier} and {backup}");
         }
     }
 

@@ -1,9 +1,14 @@
 //! The store of [tiered history](duractor_journal::tier), in the envelopes of backups.
 
-mod members;
+mod owners;
+mod requests;
 
 use std::{
-    sync::{Arc, Mutex, PoisonError, mpsc},
+    sync::{
+        Arc, Mutex, PoisonError, Weak,
+        atomic::{AtomicBool, Ordering::Relaxed},
+        mpsc,
+    },
     time::Duration,
 };
 
@@ -15,13 +20,18 @@ use duractor_journal::{
     tier::{Pending, TierError, TierStore},
     wait::spawn,
 };
-use futures_util::{FutureExt, TryStreamExt};
+use futures_util::{FutureExt, TryStreamExt, future::BoxFuture};
 use tokio::{
     runtime::{Builder, Runtime},
     task::JoinHandle,
-    time::{sleep, timeout},
+    time::sleep,
 };
 
+pub use self::owners::Unowned;
+use self::{
+    owners::Owners,
+    requests::{limited, unavailable},
+};
 use crate::{
     error::BackupError,
     format::envelope,
@@ -29,10 +39,6 @@ use crate::{
     store::{Redundant, Stalled, Store, StoreError},
 };
 
-/// The time limit of a request. Log maintenance can wait this long at the start of an outage.
-const TIMEOUT: Duration = Duration::from_secs(15);
-/// The number of objects that one request removes.
-const DELETIONS: usize = 1000;
 const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A [`TierStore`] in a [`Location`]. [`BackupSetup::start`](crate::BackupSetup::start) attaches one
@@ -44,15 +50,9 @@ pub struct TierLocation {
     problem: Arc<Mutex<Option<String>>>,
     /// The rate limit for repairing redundant locations. 0 means unlimited.
     pub(crate) repair_bytes_per_s: u64,
-}
-
-fn unavailable(reason: impl ToString) -> TierError {
-    TierError::Unavailable(reason.to_string())
-}
-
-async fn limited<T>(request: impl Future<Output = Result<T, StoreError>>) -> Result<T, TierError> {
-    let result = timeout(TIMEOUT, request).await;
-    result.map_err(|_| unavailable("the request timed out"))?.map_err(unavailable)
+    /// Ends with the node, which owns this store.
+    owners: Weak<Owners>,
+    has_claimed: Arc<AtomicBool>,
 }
 
 async fn read(
@@ -79,15 +79,20 @@ impl TierLocation {
     pub fn new(location: Location) -> Result<Self, BackupError> {
         let mut builder = Builder::new_multi_thread();
         let runtime = builder.worker_threads(2).thread_name("duractor-tier").enable_all().build();
-        let runtime = Some(runtime.map_err(BackupError::unavailable)?);
-        Ok(Self { location, runtime, problem: Arc::default(), repair_bytes_per_s: 0 })
+        Ok(Self::on(location, Some(runtime.map_err(BackupError::unavailable)?)))
+    }
+
+    fn on(location: Location, runtime: Option<Runtime>) -> Self {
+        // Events stay on the disk rather than move to only one of two mirrors.
+        let location = location.viewed(Redundant::by_majority).unwrap_or(location);
+        let (problem, owners, has_claimed) = Default::default();
+        Self { location, runtime, problem, repair_bytes_per_s: 0, owners, has_claimed }
     }
 
     /// Uses a simulated store, whose requests must be complete when they are first polled.
     #[doc(hidden)]
     pub fn immediate(store: Arc<dyn Store>, keyring: Option<Keyring>, env: Env) -> Self {
-        let location = Location::new("simulated", store, keyring, env);
-        Self { location, runtime: None, problem: Arc::default(), repair_bytes_per_s: 0 }
+        Self::on(Location::new("simulated", store, keyring, env), None)
     }
 
     /// Connects a node's tiered history to this store. In a cluster, the leader also removes the
@@ -96,26 +101,19 @@ impl TierLocation {
     /// # Panics
     ///
     /// Panics outside a Tokio runtime.
-    pub fn attach(self, node: &Node) {
+    pub fn attach(mut self, node: &Node) {
         let journal = node.journal();
-        let Some(tier) = journal.tier() else { return };
-        let location = self.location.viewed(Redundant::everywhere);
-        let store = location.map_or_else(|| self.location.store.clone(), |it| it.store);
-        let log = tier.status().prefix;
-        let repairs = self.start_repairs(log.clone());
+        let owners = Owners::new(&self.location, node, self.has_claimed.clone()).map(Arc::new);
+        let Some((tier, owners)) = journal.tier().zip(owners) else { return };
+        self.owners = Arc::downgrade(&owners);
+        let repairs = self.start_repairs(tier.status().prefix);
         tier.attach(Arc::new(self));
         let node = node.clone();
         spawn(Box::pin(async move {
-            let members = async {
-                match node.cluster() {
-                    Some(cluster) => members::run(&node, cluster, &*store, &log).await,
-                    None => std::future::pending().await,
-                }
-            };
             tokio::select! {
                 biased;
                 () = node.stopped() => {}
-                () = members => {}
+                () = owners.run() => {}
             }
             repairs.inspect(JoinHandle::abort);
         }));
@@ -192,12 +190,15 @@ impl Drop for TierLocation {
 
 impl TierStore for TierLocation {
     fn put(&self, name: String, contents: Bytes, is_secret: bool) -> Pending<()> {
+        let has_claimed = self.has_claimed.clone();
         self.start(|Location { store, keyring, .. }| async move {
             let object = envelope::seal(&name, &contents, keyring.as_ref().filter(|_| is_secret));
             limited(store.put(&name, object.map_err(unavailable)?)).await?;
             if planted!(TierUnverified)
                 || read(&*store, &name, keyring.as_ref()).await? == Some(contents)
             {
+                // A claim precedes every other object.
+                has_claimed.store(true, Relaxed);
                 return Ok(());
             }
             Err(unavailable(format!("the store did not keep the object {name}")))
@@ -211,22 +212,14 @@ impl TierStore for TierLocation {
     fn list(&self, dir: String, everywhere: bool) -> Pending<Vec<String>> {
         self.start(|it| async move {
             let location = it.viewed(Redundant::everywhere).filter(|_| everywhere).unwrap_or(it);
-            let mut listing = location.store.list(&dir, "");
-            let mut names = Vec::new();
-            while let Some(name) = limited(listing.try_next()).await? {
-                names.push(name);
-            }
-            Ok(names)
+            requests::list(&*location.store, &dir).await
         })
     }
 
     fn delete(&self, names: Vec<String>) -> Pending<()> {
         self.start(|it| async move {
             let location = it.viewed(Redundant::everywhere).unwrap_or(it);
-            for part in names.chunks(DELETIONS) {
-                limited(location.store.delete(part.to_vec())).await?;
-            }
-            Ok(())
+            requests::delete(&*location.store, &names).await
         })
     }
 
@@ -234,5 +227,19 @@ impl TierStore for TierLocation {
         let versions = "the bucket keeps erased events as old versions; turn off its versioning";
         let problem = self.problem.lock().unwrap_or_else(PoisonError::into_inner).clone();
         problem.or_else(|| self.location.store.retains_versions().then(|| versions.to_owned()))
+    }
+
+    fn survey(&self) -> BoxFuture<'static, Result<(), TierError>> {
+        let owners = self.owners.upgrade();
+        Box::pin(async move {
+            match owners {
+                Some(owners) => owners.survey().await,
+                None => Err(unavailable("the store is not attached to a running node")),
+            }
+        })
+    }
+
+    fn unowned(&self) -> Vec<String> {
+        self.owners.upgrade().map_or(Vec::new(), |it| it.unowned().keys().cloned().collect())
     }
 }

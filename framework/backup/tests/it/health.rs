@@ -1,9 +1,12 @@
 //! Reading the location back, and repairing it.
 
-use duractor::encryption::{EncryptionError, KeyProvider, Keyring, MasterKey};
-use duractor_backup::Backup;
+use duractor::{
+    config::BackupSection,
+    encryption::{EncryptionError, KeyProvider, Keyring, MasterKey},
+};
+use duractor_backup::{Backup, Location};
 
-use crate::{prelude::*, privacy::master_key};
+use crate::{prelude::*, privacy::master_key, tier};
 
 /// Flips a bit in each object with this prefix.
 fn flip(site: &Site, prefix: &str) {
@@ -132,6 +135,51 @@ async fn head_is_not_written_with_each_manifest() {
     }
     let heads = site.link.lock().unwrap().puts.iter().filter(|name| *name == "head").count();
     assert!(heads as u64 <= 1 + began.elapsed().as_secs() / 5, "{heads}");
+    node.shutdown().await;
+}
+
+/// A wall clock that follows Tokio's.
+struct Paused(Timestamp, tokio::time::Instant);
+
+impl duractor_journal::env::Clock for Paused {
+    fn now(&self) -> Timestamp {
+        self.0.plus(self.1.elapsed())
+    }
+}
+
+/// Two further busy nodes would add one request each for every manifest.
+#[tokio::test(start_paused = true)]
+async fn archiver_makes_few_requests() {
+    let site = Site::new();
+    let clock = Arc::new(Paused(Env::production().clock.now(), tokio::time::Instant::now()));
+    let env = Env { clock, ..tier::inline_env() };
+    let node = site.builder("source").env(env).start().await.unwrap();
+    let location = Location::new("memory", site.remote(), None, node.env().clone());
+    let mut settings = BackupSection::default();
+    settings.read_back_interval_ms = 180_000;
+    let backup = Backup::start(&node, location, &settings);
+    backup.flush().await.unwrap();
+    let requests = || std::mem::take(&mut site.link.lock().unwrap().requests);
+    let minute = Duration::from_secs(60);
+    assert_eq!(backup.status().await.unwrap().read_back, None);
+    for limit in [60, 45, 35] {
+        requests();
+        tokio::time::sleep(minute).await;
+        let made = requests();
+        assert!(made <= limit, "{made} requests in an idle minute");
+    }
+    assert!(backup.status().await.unwrap().read_back.is_some());
+
+    // The next pass begins during the first of these minutes.
+    for _ in 0..2 {
+        requests();
+        for n in 0..360 {
+            note::<KEPT>(&node, &n.to_string(), "text").await;
+            tokio::time::sleep(minute / 360).await;
+        }
+        let made = requests();
+        assert!((120..=230).contains(&made), "{made} requests in a busy minute");
+    }
     node.shutdown().await;
 }
 

@@ -76,6 +76,46 @@ async fn backups_and_erasures_outlast_two_lost_locations() {
     assert!(error.to_string().contains("give the whole list"), "{error}");
 }
 
+fn at(site: &Site, names: &[&str]) -> Location {
+    let urls = names.iter().map(|name| format!("file://{}", site.path(name).display()));
+    Location::open(&Vec::from_iter(urls).join(", "), None, Env::production()).unwrap()
+}
+
+/// Writes a note, and stops once the location has it.
+async fn archive(site: &Site, location: Location, text: &str) {
+    let node = site.node("source").await;
+    let backup = Backup::start(&node, location, &site.settings);
+    note::<KEPT>(&node, "a", text).await;
+    tokio::time::timeout(Duration::from_secs(60), backup.flush()).await.unwrap().unwrap();
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn mirror_is_added_and_backups_continue_in_either_of_two() {
+    let site = Site::new();
+    let mirrors = || at(&site, &["a", "b"]);
+    archive(&site, at(&site, &["single"]), "1").await;
+    at(&site, &["single"]).copy_to(&mirrors()).await.unwrap();
+    for (lost, text) in [("a", "2"), ("b", "3")] {
+        fs::rename(site.path(lost), site.path("away")).unwrap();
+        archive(&site, mirrors(), text).await;
+        fs::rename(site.path("away"), site.path(lost)).unwrap();
+        let node = site.node("source").await;
+        let backup = Backup::start(&node, mirrors(), &site.settings);
+        eventually(async || backup.status().await.unwrap().spare_locations == Some(1)).await;
+        node.shutdown().await;
+    }
+    let error = at(&site, &["single"]).copy_to(&mirrors()).await.unwrap_err();
+    assert!(matches!(error, BackupError::InUse { .. }), "{error}");
+
+    fs::remove_dir_all(site.path("a")).unwrap();
+    assert_eq!(mirrors().catalog().await.unwrap().fulls.len(), 1);
+    mirrors().restore(Target::Latest).run(site.path("restored")).await.unwrap();
+    let node = site.node("restored").await;
+    assert_eq!(note::<KEPT>(&node, "a", "").await, ["1", "2", "3"]);
+    node.shutdown().await;
+}
+
 mod slow {
     use super::*;
 

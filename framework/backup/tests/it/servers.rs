@@ -189,6 +189,8 @@ async fn tiered_history_is_read_back() {
     node.shutdown().await;
     let node = tier::start_at(&site, "").await;
     tier::check(&node, 15).await;
+    let location = Location::open(&url, None, Env::production()).unwrap();
+    assert_eq!(location.clean_tier(&node, false).await.unwrap().claims.len(), 1);
     eventually(async || node.journal().tier().is_none()).await;
     node.shutdown().await;
     assert!(!curl(address, "plain?list-type=2", &[]).await.unwrap().contains("<Key>"));

@@ -92,6 +92,8 @@ pub(crate) struct Link {
     pub(crate) is_down: bool,
     /// The name of each object that was written.
     pub(crate) puts: Vec<String>,
+    /// The number of requests of any kind.
+    pub(crate) requests: usize,
     /// The number of further manifests that can be created, if that is limited.
     pub(crate) manifests_left: Option<usize>,
 }
@@ -100,6 +102,7 @@ struct Remote(MemoryStore, Arc<Mutex<Link>>);
 
 impl Remote {
     fn send<'a, T: 'a>(&self, request: impl FnOnce() -> StoreFuture<'a, T>) -> StoreFuture<'a, T> {
+        self.1.lock().unwrap().requests += 1;
         match self.1.lock().unwrap().is_down {
             true => Box::pin(async { Err(StoreError("503 Service Unavailable".into())) }),
             false => request(),
@@ -135,6 +138,7 @@ impl Store for Remote {
     }
 
     fn list(&self, dir: &str, after: &str) -> BoxStream<'static, Result<String, StoreError>> {
+        self.1.lock().unwrap().requests += 1;
         self.0.list(dir, after)
     }
 }
@@ -153,6 +157,7 @@ impl Site {
         let (store, dir) = (MemoryStore::default(), tempfile::tempdir().unwrap());
         let mut settings = BackupSection::default();
         settings.interval_ms = 50;
+        (settings.read_back_interval_ms, settings.read_back_per_min) = (0, 0);
         Self { store, link: Arc::default(), keyring: None, settings, dir }
     }
 

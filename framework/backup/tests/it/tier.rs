@@ -1,7 +1,7 @@
 //! Tiered history on a standalone node.
 
 use duractor::{config::Config, encryption::Keyring};
-use duractor_backup::{BackupSetup, Location, TierLocation};
+use duractor_backup::{BackupSetup, Location, TierLocation, Unowned};
 use duractor_journal::{
     JournalError, LogReader, Position,
     env::Offload,
@@ -37,8 +37,12 @@ impl Offload for Inline {
     }
 }
 
+pub(crate) fn inline_env() -> Env {
+    Env { offload: Arc::new(Inline), ..Env::production() }
+}
+
 fn builder(site: &Site, name: &str) -> NodeBuilder {
-    site.builder(name).env(Env { offload: Arc::new(Inline), ..Env::production() })
+    site.builder(name).env(inline_env())
 }
 
 /// Starts a node whose store is the site's.
@@ -108,6 +112,19 @@ fn stores(site: &Site, text: &str) -> bool {
     site.store.objects().values().any(|it| it.windows(text.len()).any(|it| it == text.as_bytes()))
 }
 
+async fn purge(node: &Node) -> Result<u64, JournalError> {
+    node.journal().purger().unwrap().purge(Vec::new()).await
+}
+
+async fn erase(node: &Node, key: &str) -> Result<u64, JournalError> {
+    node.erase(&EntityId::new("kept", key).unwrap()).await.unwrap();
+    purge(node).await
+}
+
+async fn clean(site: &Site, node: &Node, dry_run: bool) -> Unowned {
+    site.location().clean_tier(node, dry_run).await.unwrap()
+}
+
 fn files(site: &Site) -> usize {
     site.store.objects().keys().filter(|name| name.contains("/files/")).count()
 }
@@ -120,8 +137,12 @@ async fn events_leave_the_disk_and_come_back() {
     assert!(node.journal().stats().unwrap().log_bytes <= LOCAL_BYTES);
     node.shutdown().await;
 
+    let before = files(&site);
     let node = start(&site, "data", &config("")).await;
     check(&node, 40).await;
+    wait_for(&node, |it| it.bytes == 0 && it.problems.concat().contains("tier clean")).await;
+    assert_eq!(files(&site), before);
+    assert_eq!(clean(&site, &node, false).await.claims.len(), 1);
     eventually(async || node.journal().tier().is_none()).await;
     node.shutdown().await;
     assert!(site.store.objects().is_empty());
@@ -255,11 +276,132 @@ async fn copy_of_a_directory_leaves_the_originals_objects() {
     copy_dir(&site.path("data"), &site.path("copy"));
     let before = files(&site);
     let copy = start(&site, "copy", &config("")).await;
-    wait_for(&copy, |it| it.bytes == 0 && it.problems.concat().contains("another copy")).await;
+    wait_for(&copy, |it| it.bytes == 0 && it.has_leftovers).await;
+    // Not even an operator can take them from an original that is running.
+    assert_eq!(clean(&site, &copy, false).await, Unowned::default());
+    tokio::time::sleep(2 * GRACE).await;
     copy.shutdown().await;
     assert!(files(&site) >= before);
     check(&node, 30).await;
     node.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn copy_leaves_the_objects_of_a_stopped_original() {
+    for url in ["", "file:///tier"] {
+        let site = Site::new();
+        let node = start(&site, "data", &config("file:///tier")).await;
+        fill(&node, 30).await;
+        node.shutdown().await;
+        copy_dir(&site.path("data"), &site.path("copy"));
+        // The second start finds a record that the copy has written itself.
+        for key in ["7", "8"] {
+            let copy = start(&site, "copy", &config(url)).await;
+            tokio::time::sleep(GRACE).await;
+            let error = erase(&copy, key).await.unwrap_err().to_string();
+            assert!(error.contains("was copied") && error.contains("tier clean"), "{error}");
+            tokio::time::sleep(10 * GRACE).await;
+            copy.shutdown().await;
+        }
+        let node = start(&site, "data", &config("file:///tier")).await;
+        check(&node, 30).await;
+        node.shutdown().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn moved_directory_completes_an_erasure_once_the_move_is_confirmed() {
+    let site = Site::new();
+    let node = start(&site, "data", &config("file:///tier")).await;
+    fill(&node, 30).await;
+    node.shutdown().await;
+    fs::rename(site.path("data"), site.path("moved")).unwrap();
+    let node = start(&site, "moved", &config("file:///tier")).await;
+    tokio::time::sleep(GRACE).await;
+    assert!(erase(&node, "7").await.is_err() && status(&node).has_leftovers);
+    assert_eq!(clean(&site, &node, false).await.claims.len(), 1);
+    let id = EntityId::new("kept", "7").unwrap();
+    eventually(async || node.erasure_status(&id).await.unwrap().unwrap().completed.is_some()).await;
+    assert!(!stores(&site, &text(0, 7)[100..140]) && stores(&site, &text(0, 8)[100..140]));
+    node.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn replaced_objects_are_kept_for_a_snapshot_of_the_volume() {
+    let site = Site::new();
+    let node = start(&site, "data", &config("file:///tier")).await;
+    fill(&node, 30).await;
+    node.shutdown().await;
+    let before = files(&site);
+    let mut larger = config("file:///tier");
+    larger.tier.local_bytes = 1 << 30;
+    for (keep_ms, expected) in [(3_600_000, before), (3_600_000, before), (1, 0)] {
+        larger.tier.keep_ms = keep_ms;
+        let node = start(&site, "data", &larger).await;
+        wait_for(&node, |it| it.bytes == 0).await;
+        tokio::time::sleep(10 * GRACE).await;
+        assert_eq!((files(&site), status(&node).problems), (expected, Vec::new()));
+        node.shutdown().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn erasure_waits_for_the_logs_that_nobody_owns() {
+    let site = Site::new();
+    let lost = start(&site, "lost", &config("file:///tier")).await;
+    fill(&lost, 30).await;
+    let log = status(&lost).prefix;
+    let node = start(&site, "restored", &config("file:///tier")).await;
+    fill(&node, 30).await;
+    // Another deployment that is running answers for its own objects.
+    erase(&node, "6").await.unwrap();
+    assert_eq!(clean(&site, &node, false).await, Unowned::default());
+    check(&lost, 30).await;
+    lost.shutdown().await;
+
+    let error = erase(&node, "7").await.unwrap_err().to_string();
+    assert!(error.contains(&log) && status(&node).problems.concat().contains(&log), "{error}");
+    let id = EntityId::new("kept", "7").unwrap();
+    let is_complete = async || node.erasure_status(&id).await.unwrap().unwrap().completed.is_some();
+    let unowned = clean(&site, &node, true).await;
+    assert_eq!(unowned.logs, [(log.clone(), site.count(&format!("{log}/files")))].into());
+    tokio::time::sleep(Duration::from_secs(120)).await;
+    assert!(stores(&site, &text(0, 7)[100..140]) && !is_complete().await);
+
+    assert_eq!(clean(&site, &node, false).await, unowned);
+    eventually(is_complete).await;
+    assert!(site.count(&log) == 0 && !stores(&site, &text(0, 7)[100..140]));
+    assert_eq!(status(&node).problems, Vec::<String>::new());
+    assert_eq!(note::<KEPT>(&node, "8", "").await.len(), 30);
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn mirror_is_added_and_either_of_two_can_be_lost() {
+    let site = Site::new();
+    let url = |name| format!("file://{}", site.path(name).display());
+    let node = start_at(&site, &url("single")).await;
+    fill(&node, 15).await;
+    node.shutdown().await;
+
+    let node = start_at(&site, &format!("{}, {}", url("single"), url("b"))).await;
+    wait_for(&node, |it| it.problems.concat().contains("duractor backup copy")).await;
+    node.shutdown().await;
+    assert!(!site.path("b").exists());
+
+    let mirrors = format!("{}, {}", url("a"), url("b"));
+    let open = |url: &str| Location::open(url, None, Env::production()).unwrap();
+    let copy = async || open(&url("single")).copy_to(&open(&mirrors)).await.unwrap().objects;
+    assert!(copy().await > 0 && copy().await == 0);
+    fs::remove_dir_all(site.path("single")).unwrap();
+    for lost in ["a", "b"] {
+        fs::rename(site.path(lost), site.path("away")).unwrap();
+        let node = start_at(&site, &mirrors).await;
+        wait_for(&node, |it| it.problems.concat().contains("needs 2 locations")).await;
+        check(&node, 15).await;
+        node.shutdown().await;
+        fs::rename(site.path("away"), site.path(lost)).unwrap();
+    }
 }
 
 #[tokio::test]

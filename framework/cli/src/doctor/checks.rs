@@ -306,6 +306,8 @@ fn health(status: &Status, nodes: &[NodeDiagnostics]) -> Vec<Finding> {
     });
     let failed = nodes.iter().flat_map(|it| it.errors.iter().map(|error| (it.node, error)));
     let reported = status.problems.iter().map(|it| (it.node, &it.message));
+    // The check of the backups reports theirs.
+    let reported = reported.filter(|(_, message)| !message.starts_with("backups: "));
     let others = failed.chain(reported).map(|(node, message)| {
         let remedy = "fix the findings above first; otherwise read that node's log";
         Check::Health.found(Warning, node, format!("node {node} reports: {message}"), remedy)

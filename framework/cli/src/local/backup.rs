@@ -164,6 +164,15 @@ pub(crate) async fn init(out: &Output, url: &str) -> Result {
     Ok(())
 }
 
+pub(crate) async fn copy(out: &Output, from: &str, to: &str) -> Result {
+    let open = |url| Location::open(&url_of(url)?, None, Env::production()).map_err(failure);
+    let copied = open(from)?.copy_to(&open(to)?).await.map_err(failure)?;
+    let report = json!({ "objects": copied.objects, "bytes": copied.bytes });
+    let objects = count(copied.objects as usize, "object");
+    out.result(&report, |_| out.line(format!("Copied {objects}, {}.", bytes(copied.bytes))));
+    Ok(())
+}
+
 impl EraseFromBackups {
     pub(crate) async fn run(self, out: &Output) -> Result {
         let named = self.kind.as_ref().zip(self.entity_key.as_ref());

@@ -12,7 +12,7 @@ use crate::{
     connection::Connection,
     failure::{Exit, Result, problems},
     local::{
-        backup::{EraseFromBackups, VerifyBackup, init, list, show_catalog},
+        backup::{EraseFromBackups, VerifyBackup, copy, init, list, show_catalog},
         keys::KeyArgs,
     },
     output::Output,
@@ -58,6 +58,17 @@ pub(crate) enum BackupCommand {
     },
     /// Erase an entity from the backups of every lineage in a location; needs no cluster
     Erase(EraseFromBackups),
+    /// Copy backups or tiered history to another location or list; needs no cluster and no key
+    ///
+    /// Objects that the target has are skipped. Run it again after the last writer has stopped.
+    Copy {
+        /// The location, as in backup.url or tier.url, or a directory
+        #[arg(long, value_name = "URL")]
+        from: String,
+        /// The location or list to fill
+        #[arg(long, value_name = "URL")]
+        to: String,
+    },
 }
 
 impl BackupCommand {
@@ -75,6 +86,7 @@ impl BackupCommand {
             Self::TakeOver(flags) => remote()?.take_over_backups(flags).await,
             Self::Init { location } => init(out, &location).await,
             Self::Erase(erase) => erase.run(out).await,
+            Self::Copy { from, to } => copy(out, &from, &to).await,
         }
     }
 }
@@ -94,6 +106,7 @@ fn show_status(out: &Output, backups: &Backups) {
         ("Newest restore point", ago(backups.ranges.last().map(|range| range.to_ms))),
         ("Oldest restore point", ago(backups.ranges.first().map(|range| range.from_ms))),
         ("Newest full backup", ago(backups.fulls.last().map(|full| full.time_ms))),
+        ("Last complete read-back", ago(backups.read_back_ms)),
         ("Activity", activity(backups)),
     ]);
     if let Some(spare) = backups.spare_locations {

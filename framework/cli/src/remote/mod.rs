@@ -23,6 +23,7 @@ mod stats;
 mod status;
 pub(crate) mod stuck;
 pub(crate) mod tenants;
+pub(crate) mod tier;
 pub(crate) mod top;
 pub(crate) mod work;
 pub(crate) mod workflows;

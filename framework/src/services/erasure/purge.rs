@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use duractor_journal::{EntityId, Seq, ShardId, erasure::register_of};
+use duractor_journal::{EntityId, JournalError, Seq, ShardId, erasure::register_of};
 use duractor_snapshot::{Criteria, Retention, Snapshot};
 
 use super::{
@@ -113,7 +113,18 @@ pub(super) async fn purge(service: &Erasures) -> Result<(), BoxError> {
             vacant.insert(shard);
         }
     }
-    let files = purger.purge(deleted).await?;
+    // Objects that wait for an operator must neither keep the snapshots from being purged, nor
+    // cause the same files to be rewritten again and again.
+    let has_leftovers = || shared.journal.tier().is_some_and(|it| it.status().has_leftovers);
+    let goal = (reached.clone(), vacant.clone());
+    let waiting = service.state().waiting.clone();
+    if let Some((_, error)) = waiting.filter(|(done, _)| *done == goal && has_leftovers()) {
+        return Err(error.into());
+    }
+    let files = match purger.purge(deleted).await {
+        Err(error @ JournalError::Tier { .. }) if has_leftovers() => Err(error),
+        purged => Ok(purged?),
+    };
 
     // The log takes a while, and a shard may have moved here meanwhile.
     vacant.retain(|shard| !shared.journal.has_replica(*shard));
@@ -126,6 +137,8 @@ pub(super) async fn purge(service: &Erasures) -> Result<(), BoxError> {
     };
     shared.snapshots.purge(Box::new(keep)).await?;
     remove_unregistered(shared).await?;
+    service.state().waiting = files.clone().err().map(|error| (goal, error));
+    let files = files?;
 
     let timestamp = shared.env.clock.now();
     let progress = reached.iter().map(|&(shard, seq)| {

@@ -39,6 +39,9 @@ pub(crate) struct Erasures {
     pub(super) changed: Notify,
 }
 
+/// What a purge is to reach in each register, and the shards without a replica.
+type Goal = (Vec<(ShardId, Seq)>, BTreeSet<ShardId>);
+
 /// What the node knows beyond the registers.
 #[derive(Default)]
 pub(super) struct State {
@@ -50,6 +53,8 @@ pub(super) struct State {
     pub(super) vacated: BTreeSet<ShardId>,
     /// Why the last purge failed.
     pub(super) purge_error: Option<String>,
+    /// The last purge, if only objects in tiered history remain of it.
+    pub(super) waiting: Option<(Goal, duractor_journal::JournalError)>,
     /// Why the last attempt to prepare each shard's erasures failed.
     pub(super) prepare_errors: BTreeMap<ShardId, String>,
     /// The copy outside the nodes that holds up each shard's oldest erasure.

@@ -131,6 +131,14 @@ impl SimDisk {
         Arc::new(Self { shared: Arc::new(Lock::new(state)) })
     }
 
+    /// Returns a copy that was made file by file, so that its directories have another identity.
+    #[cfg(feature = "tools")]
+    pub(crate) fn copy_files(&self) -> Arc<Self> {
+        let copy = self.fork(0);
+        copy.state().identity ^= 1;
+        copy
+    }
+
     // ----- crashes and kills
 
     /// Simulates a power loss and restart. Unsynced changes survive according to [`Keep::Random`].
@@ -357,5 +365,9 @@ impl Disk for SimDisk {
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
         self.now().lock(path)
+    }
+
+    fn identity(&self, dir: &Path) -> io::Result<u64> {
+        self.now().identity(dir)
     }
 }

@@ -64,6 +64,10 @@ impl Disk for Mount {
         let shared = Arc::clone(&self.shared);
         Ok(Box::new(SimLock { shared, boot: self.boot, path: path.to_owned() }))
     }
+
+    fn identity(&self, _: &Path) -> io::Result<u64> {
+        Ok(self.shared.lock().identity)
+    }
 }
 
 struct SimFile {

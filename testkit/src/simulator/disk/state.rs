@@ -44,6 +44,8 @@ pub(super) struct State {
     pub(super) boot: Boot,
     pub(super) down: bool,
     pub(super) rng: Rng,
+    /// The identity of all directories. A fork keeps it, as a snapshot of a volume does.
+    pub(super) identity: u64,
     trace: u64,
 }
 
@@ -60,6 +62,7 @@ impl State {
             boot: 1,
             down: false,
             rng: Rng::new(seed),
+            identity: seed,
             trace: 0,
         }
     }

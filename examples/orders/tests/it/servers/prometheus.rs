@@ -129,8 +129,9 @@ async fn killing_two_of_three_nodes_fires_the_alerts() {
     promtool(&["check", "metrics"], dir, fs::File::open(dir.join("metrics")).unwrap().into()).await;
     let rules = read("alerts.yml");
     let words = rules.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-    // Only a pair with a witness has this metric, and its drill checks it.
-    let words = words.filter(|word| *word != "duractor_witness_reachable");
+    // Only nodes with a witness or a tier have these metrics, and their own tests check them.
+    let words = words
+        .filter(|word| !["duractor_witness_reachable", "duractor_tier_problems"].contains(word));
     // This service has no workflow. The tests of `duractor-admin` check the metric.
     let words = words.filter(|word| *word != "duractor_workflows_quarantined");
     for metric in words.filter(|word| word.starts_with("duractor_")) {

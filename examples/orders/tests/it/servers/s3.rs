@@ -178,6 +178,9 @@ async fn redundant_tier_reports_versioning_and_survives_a_lost_bucket() {
         assert_eq!(order["customer"], format!("customer-{n}"));
     }
     assert!(metric(&cluster, "duractor_tier_downloaded").await > Some(0));
+    let is_reported =
+        async || metric(&cluster, "duractor_tier_problems").await.filter(|it| *it > 0);
+    eventually("the lost bucket is reported", is_reported).await;
 }
 
 /// Sends SIGTERM to the drill if the test fails, so that the drill stops its servers.

@@ -4,6 +4,9 @@
 //! Every other object is copied whole, so that one location is enough to finish or replace a write
 //! that was interrupted. A write succeeds once a [quorum](Layout::quorum) has it, and a read asks
 //! all locations.
+//!
+//! Two mirrors have no quorum without both, so the one that is left [continues alone](roster). Its
+//! conditional writes have version 1, which outranks an interrupted one in the other mirror.
 
 mod list;
 mod repair;
@@ -52,6 +55,8 @@ pub(crate) struct Redundant {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mode {
     Quorum,
+    /// Writes need a quorum even of two mirrors.
+    Majority,
     /// Reads change nothing, and so may return a conditional write that has not won yet.
     ReadOnly,
     /// Listing and deleting fail unless they reach every location.
@@ -119,6 +124,16 @@ impl Redundant {
         Self { mode: Mode::Everywhere, ..self.clone() }
     }
 
+    /// Returns this store with writes that never continue in one of two mirrors.
+    pub(crate) fn by_majority(&self) -> Self {
+        Self { mode: Mode::Majority, ..self.clone() }
+    }
+
+    /// Records that the locations are equal, after a complete survey has left nothing to repair.
+    pub(crate) async fn mark_level(&self) -> Answer<()> {
+        self.locations.mark_level(self.roster().await?).await
+    }
+
     /// Marks every location that has no mark, including those that could be unmounted shares.
     pub(crate) async fn init(&self) -> Answer<()> {
         let mut roster = self.locations.seat_all().await;
@@ -144,10 +159,34 @@ impl Redundant {
         if self.mode == Mode::Everywhere { self.layout().locations } else { usual }
     }
 
+    pub(crate) fn parity(&self) -> usize {
+        self.layout().parity
+    }
+
+    fn is_pair(&self) -> bool {
+        self.layout().locations == 2
+    }
+
+    /// Returns the one of two mirrors that continues alone.
+    fn survivor(&self, roster: &Roster) -> Option<usize> {
+        roster.survivor().filter(|_| matches!(self.mode, Mode::Quorum | Mode::ReadOnly))
+    }
+
+    /// Returns the number of locations that a write must reach.
+    fn quorum(&self, roster: &Roster) -> usize {
+        self.survivor(roster).map_or(self.layout().quorum(), |_| 1)
+    }
+
     async fn roster(&self) -> Answer<Roster> {
-        match self.mode {
-            Mode::Everywhere => self.locations.read_marks().await,
-            _ => self.locations.roster().await,
+        let roster = match self.mode {
+            Mode::Everywhere => self.locations.read_marks().await?,
+            _ => self.locations.roster().await?,
+        };
+        // A mirror that looks empty counts as lost if it cannot be marked.
+        let has_blank = roster.seats.iter().any(|seat| matches!(seat, Seat::Blank { .. }));
+        match has_blank && roster.archive.is_some() && self.is_pair() && self.mode == Mode::Quorum {
+            true => Ok(self.locations.mark(roster).await),
+            false => Ok(roster),
         }
     }
 
@@ -215,11 +254,15 @@ impl Redundant {
     async fn find(&self, roster: &Roster, name: &str) -> Answer<Option<(Write, Slots)>> {
         let mut slots = self.read_all(roster, name).await;
         let write = match judge(self.layout(), &slots) {
+            // Another node may have written it to the other mirror alone.
+            Verdict::Absent if self.is_pair() && successes(&slots) < 2 && names::is_data(name) => {
+                return Err(self.unreadable(&slots));
+            }
             Verdict::Absent => return Ok(None),
             Verdict::Unknown => return Err(self.unreadable(&slots)),
             Verdict::Found(write) => write,
             Verdict::Leading(write) => match copy_of(&slots, write) {
-                Some(copy) if self.mode != Mode::ReadOnly => {
+                Some(copy) if self.mode != Mode::ReadOnly && self.survivor(roster).is_none() => {
                     self.elect(roster, name, &mut slots, &copy).await?
                 }
                 _ => write,
@@ -251,7 +294,7 @@ impl Redundant {
         name: &str,
         writes: Vec<StoreFuture<'_, ()>>,
     ) -> Answer<()> {
-        let quorum = self.layout().quorum();
+        let quorum = self.quorum(roster);
         let written = self.locations.ask(writes, &|it| successes(it) >= quorum).await;
         self.locations.require(quorum, &written)?;
         self.note(roster, name, set_of(&written, Result::is_err));
@@ -267,6 +310,10 @@ impl Redundant {
             }
             if let Ok(Slot::Has(first)) = &slots[at] {
                 return Ok(first.clone());
+            }
+            // Two mirrors must never vote differently, because either may continue with its vote.
+            if self.is_pair() && slots[at].is_err() {
+                break;
             }
         }
         Err(self.locations.explain("no location accepts the object", slots))
@@ -307,7 +354,7 @@ impl Store for Redundant {
                 let slots = self.read_all(&roster, name).await;
                 match judge(self.layout(), &slots) {
                     Verdict::Found(replaced) => version = replaced.version.saturating_add(1),
-                    _ => self.locations.require(self.layout().quorum(), &slots)?,
+                    _ => self.locations.require(self.quorum(&roster), &slots)?,
                 }
             }
             let id = self.new_id(&contents);
@@ -325,6 +372,14 @@ impl Store for Redundant {
             let layout = self.layout();
             let roster = self.roster_to_write().await?;
             let id = self.new_id(&contents);
+            if let Some(at) = self.survivor(&roster) {
+                self.locations.mark_ahead(&roster, at).await?;
+                let copy = Fragment::whole(layout, 1, id, contents).encode(name);
+                let requests =
+                    self.locations.requests(&roster, |_, it| it.create(name, copy.clone()));
+                let created = self.locations.ask(requests, &|_| false).await;
+                return self.locations.require(1, &created).map(|()| created[at] == Ok(true));
+            }
             let mut slots = self.read_all(&roster, name).await;
             // Votes that cannot decide would only be in a later writer's way.
             self.locations.require(layout.quorum(), &slots)?;
@@ -357,7 +412,7 @@ impl Store for Redundant {
         Box::pin(async move {
             let roster = self.roster().await?;
             let _no_repairs = self.deleting.write().await;
-            let needed = self.needed(self.layout().quorum());
+            let needed = self.needed(self.quorum(&roster));
             let requests = self.locations.requests(&roster, |_, it| it.delete(names.clone()));
             let deleted = self.locations.ask(requests, &|it| successes(it) >= needed).await;
             let mut findings = self.findings();
@@ -368,6 +423,16 @@ impl Store for Redundant {
 
     fn list(&self, dir: &str, after: &str) -> BoxStream<'static, Answer<String>> {
         list::union(self.clone(), dir.to_owned(), after.to_owned())
+    }
+
+    fn dirs(&self) -> StoreFuture<'_, BTreeSet<String>> {
+        Box::pin(async move {
+            let needed = self.needed(self.layout().overlap());
+            let requests = self.locations.requests(&self.roster().await?, |_, it| it.dirs());
+            let listed = self.locations.ask(requests, &|it| successes(it) >= needed).await;
+            self.locations.require(needed, &listed)?;
+            Ok(listed.into_iter().flatten().flatten().collect())
+        })
     }
 
     fn retains_versions(&self) -> bool {

@@ -2,6 +2,9 @@
 //!
 //! Each location has a mark with the archive's id, its layout and the location's place in the list.
 //! A location with another mark, or with backups of its own, is neither read nor changed.
+//!
+//! One of two mirrors can continue alone, and first says so in its mark. If both have done that,
+//! each has a history of its own, and neither is used until an operator has emptied one.
 
 use std::{
     collections::BTreeMap,
@@ -12,7 +15,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{
-    FutureExt, StreamExt,
+    FutureExt, StreamExt, TryStreamExt,
     future::{BoxFuture, Shared, join_all},
     stream::FuturesUnordered,
 };
@@ -80,7 +83,11 @@ pub(super) fn decode(layout: Layout, name: &str, stored: &Bytes) -> Answer<Optio
 #[derive(Clone, PartialEq, Eq)]
 pub(super) enum Seat {
     /// The location has the mark of the archive with this id.
-    Marked(u64),
+    Marked {
+        id: u64,
+        /// Whether it is a mirror that has received manifests without the other one.
+        is_ahead: bool,
+    },
     /// It has no intact mark, and can be given one.
     Blank {
         is_damaged: bool,
@@ -95,7 +102,7 @@ pub(super) enum Seat {
 impl Seat {
     pub(super) fn check(&self) -> Answer<()> {
         match self {
-            Self::Marked(_) | Self::Blank { .. } => Ok(()),
+            Self::Marked { .. } | Self::Blank { .. } => Ok(()),
             Self::Unmarked => Err(StoreError(
                 "it is missing or unmarked; mount it, or if it is new, run `duractor backup init` \
                  with the whole list"
@@ -106,7 +113,11 @@ impl Seat {
     }
 
     pub(super) fn is_marked(&self) -> bool {
-        matches!(self, Self::Marked(_))
+        matches!(self, Self::Marked { .. })
+    }
+
+    fn is_ahead(&self) -> bool {
+        matches!(self, Self::Marked { is_ahead: true, .. })
     }
 }
 
@@ -122,6 +133,15 @@ pub(super) struct Roster {
 impl Roster {
     pub(super) fn unusable(&self) -> Set {
         set_of(&self.seats, |seat| seat.check().is_err())
+    }
+
+    /// Returns the one of two mirrors that is left.
+    pub(super) fn survivor(&self) -> Option<usize> {
+        match self.seats[..] {
+            [Seat::Marked { .. }, Seat::Down(_) | Seat::Unmarked] => Some(0),
+            [Seat::Down(_) | Seat::Unmarked, Seat::Marked { .. }] => Some(1),
+            _ => None,
+        }
     }
 }
 
@@ -139,22 +159,40 @@ struct State {
     probes: BTreeMap<usize, Shared<StoreFuture<'static, Seat>>>,
     /// The locations that may have missed requests.
     lapsed: Set,
+    /// The mirrors that were ahead when they last responded.
+    ahead: Set,
+}
+
+/// Returns whether a store has the backups or the tiered history of a single location.
+async fn is_single(store: &dyn Store) -> Answer<bool> {
+    let mut stored = store.get(names::HEAD).await?;
+    if stored.is_none()
+        && let Some(name) = store.list("", "").try_next().await?
+        && ["/claims/", "/files/", "members/", "sites/"].iter().any(|part| name.contains(part))
+    {
+        stored = store.get(&name).await?;
+    }
+    Ok(stored.is_some_and(|it| it.starts_with(envelope::MAGIC)))
 }
 
 async fn probe(store: Arc<dyn Store>, layout: Layout, index: usize) -> Answer<Seat> {
     let refused = |reason: String| Seat::Refused(StoreError(reason));
     let Some(stored) = store.get(names::LAYOUT).await? else {
-        return Ok(match store.get(names::HEAD).await? {
-            Some(head) if head.starts_with(envelope::MAGIC) => {
-                refused("it has backups of its own; a list needs empty locations".into())
-            }
-            _ => Seat::Blank { is_damaged: false },
+        return Ok(match is_single(&*store).await? {
+            true => refused(
+                "it has tiered history or backups of its own; a list needs empty locations, which \
+                 `duractor backup copy` can fill"
+                    .into(),
+            ),
+            false => Seat::Blank { is_damaged: false },
         });
     };
     Ok(match decode(layout, names::LAYOUT, &stored) {
         Ok(Some(mark)) => match mark.body[..] {
-            [place] if usize::from(place) == index => Seat::Marked(mark.write.id),
-            [place] => refused(format!(
+            [place] | [place, 1] if usize::from(place) == index => {
+                Seat::Marked { id: mark.write.id, is_ahead: mark.body.len() == 2 }
+            }
+            [place] | [place, 1] => refused(format!(
                 "it was written as location {} of the list, but is now number {}",
                 usize::from(place) + 1,
                 index + 1
@@ -239,15 +277,23 @@ impl Locations {
             answers.into_iter().map(|it| it.unwrap_or_else(Seat::Down)).collect();
         let mut ids = BTreeMap::<u64, usize>::new();
         for seat in &seats {
-            if let Seat::Marked(id) = seat {
+            if let Seat::Marked { id, .. } = seat {
                 *ids.entry(*id).or_default() += 1;
             }
         }
         let marked: usize = ids.values().sum();
         let archive = ids.into_iter().find(|(_, count)| 2 * count > marked).map(|(id, _)| id);
+        let are_apart = seats.iter().all(Seat::is_ahead);
         for (seat, store) in seats.iter_mut().zip(&self.stores) {
             match seat {
-                Seat::Marked(id) if Some(*id) != archive => {
+                _ if are_apart => {
+                    *seat = Seat::Refused(StoreError(
+                        "each mirror has continued without the other; empty the one with the older \
+                         backups, and run `duractor backup init` with the whole list"
+                            .into(),
+                    ));
+                }
+                Seat::Marked { id, .. } if Some(*id) != archive => {
                     *seat = Seat::Refused(StoreError("it belongs to another list".into()));
                 }
                 Seat::Blank { is_damaged: false } if marked > 0 && store.may_be_unmounted() => {
@@ -276,7 +322,41 @@ impl Locations {
     fn remember(&self, roster: &Roster) {
         let mut state = self.state();
         state.lapsed |= set_of(&roster.seats, |seat| !seat.is_marked());
+        let away = set_of(&roster.seats, |seat| matches!(seat, Seat::Down(_) | Seat::Unmarked));
+        state.ahead = state.ahead & away | set_of(&roster.seats, Seat::is_ahead);
         state.roster = roster.archive.map(|_| roster.clone());
+    }
+
+    /// Records in a mirror that it continues alone, unless it is known to be behind the other.
+    pub(super) async fn mark_ahead(&self, roster: &Roster, index: usize) -> Answer<()> {
+        if self.state().ahead & !(1 << index) != 0 {
+            let usable: Vec<_> = roster.seats.iter().map(Seat::check).collect();
+            return Err(self.explain("only the lost mirror has the newest backups", &usable));
+        }
+        let mut roster = roster.clone();
+        self.set_ahead(&mut roster, index, true).await
+    }
+
+    /// Records that both mirrors have everything again, unless one may have missed a request.
+    pub(super) async fn mark_level(&self, mut roster: Roster) -> Answer<()> {
+        for index in 0..self.stores.len() {
+            if self.state().lapsed == 0 {
+                self.set_ahead(&mut roster, index, false).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn set_ahead(&self, roster: &mut Roster, index: usize, wanted: bool) -> Answer<()> {
+        let Seat::Marked { id, is_ahead } = &mut roster.seats[index] else { return Ok(()) };
+        if std::mem::replace(is_ahead, wanted) != wanted {
+            let body = [index as u8, 1][..1 + usize::from(wanted)].to_vec();
+            let mark = Fragment::whole(self.layout, 0, *id, body.into()).encode(names::LAYOUT);
+            let written = within(MARK_TIMEOUT, self.stores[index].put(names::LAYOUT, mark)).await;
+            written.inspect_err(|_| self.state().roster = None)?;
+            self.remember(roster);
+        }
+        Ok(())
     }
 
     /// Returns whether a location has become usable since the last call.
@@ -309,7 +389,7 @@ impl Locations {
             });
             writes.push(async move {
                 let written = within(MARK_TIMEOUT, write).await;
-                *seat = written.map_or_else(Seat::Down, |()| Seat::Marked(id));
+                *seat = written.map_or_else(Seat::Down, |()| Seat::Marked { id, is_ahead: false });
             });
         }
         join_all(writes).await;

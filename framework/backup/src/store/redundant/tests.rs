@@ -283,7 +283,7 @@ async fn two_writers_never_both_win() {
         let below = |end: u64| archive.env.entropy.next_u64() % end;
         let write = async |writer: usize| {
             let view = Archive { links: Archive::new(count, parity, 0).links, ..archive.clone() };
-            let store = view.flaky_client(below(3) * 10);
+            let store = view.flaky_client(below(3) * 10).by_majority();
             view.cut(&[0; 2].map(|_| below(2 * count as u64) as usize), Link::Down);
             sleep(Duration::from_millis(below(30))).await;
             let life = Duration::from_millis(below(300));
@@ -300,6 +300,68 @@ async fn two_writers_never_both_win() {
         }
     }
     assert!(winners > 100, "{winners}");
+}
+
+/// If each of two writers reaches only its own mirror, the list is refused afterwards.
+#[tokio::test(start_paused = true)]
+async fn two_mirrors_never_mix_two_winners() {
+    let (mut winners, mut refusals) = (0, 0);
+    for seed in 0..400 {
+        let archive = Archive::new(2, 1, seed);
+        archive.client().init().await.unwrap();
+        let below = |end: u64| archive.env.entropy.next_u64() % end;
+        let write = async |writer: usize| {
+            let view = Archive { links: Archive::new(2, 1, 0).links, ..archive.clone() };
+            let store = view.flaky_client(below(3) * 10);
+            view.cut(&[below(4) as usize], Link::Down);
+            sleep(Duration::from_millis(below(30))).await;
+            let life = Duration::from_millis(below(300));
+            timeout(life, store.create(NAMES[1], contents(writer))).await == Ok(Ok(true))
+        };
+        let outcomes = join_all([0, 1, 2].map(write)).await;
+        match archive.client().get(NAMES[1]).await {
+            Ok(stored) => {
+                for writer in (0..3).filter(|writer| outcomes[*writer]) {
+                    assert_eq!(stored, Some(contents(writer)), "seed {seed}");
+                    winners += 1;
+                }
+            }
+            Err(StoreError(reason)) => {
+                assert!(reason.contains("continued without the other"), "seed {seed}: {reason}");
+                refusals += 1;
+            }
+        }
+    }
+    assert!(winners > 100 && refusals > 10, "{winners} winners, {refusals} refusals");
+}
+
+#[tokio::test(start_paused = true)]
+async fn mirror_that_is_behind_does_not_continue_alone() {
+    let archive = Archive::new(2, 1, 0);
+    let store = archive.client();
+    store.init().await.unwrap();
+    let lose = async |index| {
+        archive.cut(&[index], Link::Down);
+        sleep(Redundant::MAX_SKIP).await;
+    };
+    lose(0).await;
+    fill(&store).await;
+    // These bytes are in users' stores. The body is the location's place, and 1 for being ahead.
+    let mark = archive.stores[1].objects()[names::LAYOUT].clone();
+    assert_eq!(Fragment::decode(names::LAYOUT, &mark).unwrap().body, [1, 1][..]);
+    lose(1).await;
+    let StoreError(reason) = store.create(NAMES[1], contents(1)).await.unwrap_err();
+    assert!(reason.contains("only the lost mirror"), "{reason}");
+    assert!(store.get(NAMES[0]).await.is_err(), "the object is not lost");
+
+    archive.cut(&[], Link::Up);
+    assert!(store.inspect().await.unwrap());
+    store.survey("", "", &|name| name != names::LAYOUT).await.unwrap();
+    repair_all(&store).await;
+    store.mark_level().await.unwrap();
+    lose(1).await;
+    assert!(store.create("manifests/2", contents(1)).await.unwrap());
+    assert_eq!(store.get(NAMES[0]).await.unwrap(), Some(contents(1000)));
 }
 
 #[tokio::test(start_paused = true)]

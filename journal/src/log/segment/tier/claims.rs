@@ -2,12 +2,12 @@
 //!
 //! A copy of a data directory uses its original's objects. Each process therefore publishes a
 //! *claim* that lists its files, and an object is removed only if no claim lists its file. Every
-//! claim has a new name, which is first recorded in the local file `TIER`. A log removes only the
-//! claims that it has recorded, so a copy cannot remove those that its original made afterwards.
+//! claim has a new name, which is first [recorded](super::record) in the directory. A log removes
+//! only the claims that were published from the directory in which it runs. The original's last
+//! claim thus protects its objects from a copy, even while the original is stopped.
 //!
-//! ```text
-//! TIER = version (1)  url  (process  newest claim)*  crc32c          the numbers are varints
-//! ```
+//! A cloned volume passes for its original, and so does an old snapshot of the volume. For those,
+//! the objects of a replaced file are kept for `tier.keep_ms`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,70 +21,23 @@ use std::{
 
 use tokio::time::Instant;
 
-use super::link::{Link, lock, unavailable};
+use super::{
+    link::{Link, lock, unavailable},
+    record::{FILE, Record, parse_claim},
+};
 use crate::{
-    disk::Disk,
     env::Env,
     error::JournalError,
-    log::format::{
-        codec::{Reader, put_bytes, put_varint},
-        layout::create_atomically,
-    },
-    tier::{TierConfig, TierError, TierStore},
+    log::format::layout::create_atomically,
+    tier::{GRACE, RENEWAL, TierConfig, TierError, TierStore},
 };
 
-const FILE: &str = "TIER";
-const VERSION: u8 = 1;
 /// How long a program may take to attach the store after it has opened the log.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many processes are remembered whose claims may not have been removed yet.
 const MAX_PROCESSES: usize = 256;
-
-/// The contents of `TIER`.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct Record {
-    url: String,
-    claims: Vec<(u64, u64)>,
-}
-
-impl Record {
-    fn encode(&self) -> Vec<u8> {
-        let mut out = vec![VERSION];
-        put_bytes(&mut out, self.url.as_bytes());
-        self.claims.iter().flat_map(|it| [it.0, it.1]).for_each(|n| put_varint(&mut out, n));
-        out.extend(crc32c::crc32c(&out).to_le_bytes());
-        out
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let (body, crc) = bytes.split_last_chunk()?;
-        let body =
-            body.strip_prefix(&[VERSION]).filter(|_| crc32c::crc32c(body).to_le_bytes() == *crc);
-        let mut reader = Reader::new(body?);
-        let mut record = Self { url: reader.text()?.to_owned(), claims: Vec::new() };
-        while reader.remaining() > 0 {
-            record.claims.push((reader.varint()?, reader.varint()?));
-        }
-        Some(record)
-    }
-
-    fn read(disk: &dyn Disk, path: &Path) -> std::io::Result<Self> {
-        let file = disk.open(path)?;
-        let mut bytes = vec![0; file.len()?.min(1 << 20) as usize];
-        file.read_exact_at(0, &mut bytes)?;
-        Self::decode(&bytes).ok_or_else(|| std::io::ErrorKind::InvalidData.into())
-    }
-
-    fn has(&self, claim: &str) -> bool {
-        let parse = || {
-            let (process, number) = claim.rsplit_once('/')?.1.split_once('-')?;
-            // A directory store may list an unfinished write as `NAME#N`.
-            Some((u64::from_str_radix(process, 16).ok()?, number.split('#').next()?.parse().ok()?))
-        };
-        parse()
-            .is_some_and(|(of, n): (u64, u64)| self.claims.iter().any(|it| it.0 == of && n <= it.1))
-    }
-}
+/// How many replaced files are kept at most.
+const MAX_KEPT: usize = 16_384;
 
 /// Keeps a file's objects from being removed.
 pub(crate) struct Lease {
@@ -92,6 +45,17 @@ pub(crate) struct Lease {
     pub salt: u64,
     /// Whether another file has replaced this one, which only readers still use.
     pub is_retired: AtomicBool,
+}
+
+/// The outcome of a sweep.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Swept {
+    /// No unused object remains.
+    All,
+    /// This many remain, because a claim from another directory lists them.
+    Held(u64),
+    /// Nothing was removed, because a claim has just disappeared and may return.
+    Postponed,
 }
 
 /// A log's objects in the store. Methods that use the store block.
@@ -104,21 +68,33 @@ pub(crate) struct Claims {
     leases: Mutex<BTreeMap<u64, Weak<Lease>>>,
     /// Held while a claim is published.
     record: Mutex<Record>,
-    /// The name of this process's claim.
-    current: Mutex<Option<String>>,
+    /// The name of this process's claim, and when it was published.
+    current: Mutex<Option<(String, Instant)>>,
     /// The id of this process, once it has tried to publish a claim.
     process: OnceLock<u64>,
+    /// The processes of other directories that had claims in the last listing.
+    others: Mutex<BTreeSet<u64>>,
+    /// When objects may be removed. `None` until the claims have been listed.
+    sweeps_from: Mutex<Option<Instant>>,
+    keep_ms: u64,
     opened: Instant,
 }
 
 impl Claims {
     pub(crate) fn load(config: &TierConfig, env: &Env, dir: &Path, log_id: u64) -> Arc<Self> {
-        let record = Record::read(&*env.disk, &dir.join(FILE)).unwrap_or_else(|error| {
+        let mut record = Record::read(&*env.disk, dir).unwrap_or_else(|error| {
             if error.kind() != std::io::ErrorKind::NotFound {
                 tracing::warn!(%error, "ignored the log's TIER file, which is unreadable");
             }
             Record::default()
         });
+        let directory = env.disk.identity(dir).ok();
+        let is_same = directory.is_some() && record.directory == directory;
+        // A missing URL may be a mistake, so the last claim keeps the objects then too.
+        if (!is_same || config.url.is_empty()) && !planted!(CopyOwnsObjects) {
+            record.claims.clear();
+        }
+        record.directory = directory;
         Arc::new(Self {
             link: Link::new(log_id, config.cache_bytes),
             url: if config.url.is_empty() { &record.url } else { &config.url }.clone(),
@@ -128,6 +104,9 @@ impl Claims {
             record: Mutex::new(record),
             current: Mutex::default(),
             process: OnceLock::new(),
+            others: Mutex::default(),
+            sweeps_from: Mutex::default(),
+            keep_ms: if config.url.is_empty() { 0 } else { config.keep_ms },
             opened: Instant::now(),
         })
     }
@@ -148,12 +127,52 @@ impl Claims {
         needed.map(|lease| lease.salt).collect()
     }
 
-    /// Returns whether a file has gone out of use since the last call.
+    /// Returns whether a file has gone out of use, or has been kept long enough, since the last call.
     pub(crate) fn take_released(&self) -> bool {
+        let has_expired = self.release_kept(self.keep_ms);
         let mut leases = lock(&self.leases);
         let before = leases.len();
         leases.retain(|_, lease| lease.strong_count() > 0);
-        leases.len() < before
+        has_expired || leases.len() < before
+    }
+
+    /// Keeps the objects of files that are about to be replaced.
+    pub(crate) fn keep(&self, salts: &[u64]) -> Result<(), JournalError> {
+        if salts.is_empty() || self.keep_ms == 0 {
+            return Ok(());
+        }
+        let now = self.env.clock.now().0;
+        let mut record = lock(&self.record);
+        record.kept.retain(|(salt, _)| !salts.contains(salt));
+        record.kept.extend(salts.iter().map(|salt| (*salt, now)));
+        let excess = record.kept.len().saturating_sub(MAX_KEPT);
+        record.kept.drain(..excess);
+        self.save(&record)
+    }
+
+    /// Lets the next sweep remove the objects of all files that are kept.
+    pub(crate) fn expire_kept(&self) {
+        lock(&self.record).kept.iter_mut().for_each(|(_, replaced)| *replaced = 0);
+    }
+
+    /// Stops keeping the files that were replaced this long ago. Returns whether there were any.
+    pub(crate) fn release_kept(&self, age_ms: u64) -> bool {
+        let horizon = self.env.clock.now().0.saturating_sub(age_ms);
+        let mut record = lock(&self.record);
+        let before = record.kept.len();
+        record.kept.retain(|(_, replaced)| age_ms > 0 && *replaced > horizon);
+        record.kept.len() < before
+    }
+
+    fn save(&self, record: &Record) -> Result<(), JournalError> {
+        let bytes = record.encode();
+        let saved =
+            create_atomically(&*self.env.disk, &self.dir, FILE, |it| it.write_at(0, &bytes));
+        saved.map(drop).map_err(|error| JournalError::write("writing", self.dir.join(FILE), &error))
+    }
+
+    fn current(&self) -> Option<String> {
+        lock(&self.current).as_ref().map(|(name, _)| name.clone())
     }
 
     /// Returns whether files can be written to the store and read from it, as far as is known.
@@ -166,25 +185,30 @@ impl Claims {
         !self.is_ready() && !self.link.has_failed() && self.opened.elapsed() < ATTACH_TIMEOUT
     }
 
-    /// Checks that the store works and has this process's claim, which a copy may have removed.
+    /// Checks that the store works and has this process's claim, and renews that if it is due.
     pub(crate) fn probe(&self, has_files: bool) -> Result<(), JournalError> {
         let store = self.link.attached()?;
         let current = lock(&self.current).clone();
-        match current.map_or(Ok(None), |name| store.get(name)()) {
-            Ok(Some(_)) => {}
-            Ok(None) | Err(TierError::Damaged(_)) => {
-                if has_files {
-                    self.link.check_place(store)?;
-                }
-                self.publish(store)?;
-            }
+        let is_recent = current.as_ref().is_some_and(|(_, at)| at.elapsed() < RENEWAL);
+        let is_stored = match current.map_or(Ok(None), |(name, _)| store.get(name)()) {
+            Ok(claim) => claim.is_some(),
+            Err(TierError::Damaged(_)) => false,
             Err(error) => return Err(self.link.fail(error)),
+        };
+        if !is_stored && has_files {
+            self.link.check_place(store)?;
         }
-        self.link.recover();
-        Ok(())
+        self.link.recover_reads();
+        if !is_stored || self.link.has_failed() {
+            self.publish(store)?;
+        } else if !is_recent {
+            // The last claim still holds, for example while the disk is full.
+            let _ = self.publish(store);
+        }
+        self.link.usable().map(drop)
     }
 
-    /// Publishes a new claim on the files that have a lease.
+    /// Publishes a new claim on the files that have a lease or are kept.
     pub(super) fn publish(&self, store: &dyn TierStore) -> Result<(), JournalError> {
         let process = *self.process.get_or_init(|| self.env.entropy.next_u64());
         let mut record = lock(&self.record);
@@ -193,65 +217,83 @@ impl Claims {
         let excess = record.claims.len().saturating_sub(MAX_PROCESSES);
         record.claims.drain(..excess);
         record.url.clone_from(&self.url);
-        let bytes = record.encode();
-        create_atomically(&*self.env.disk, &self.dir, FILE, |file| file.write_at(0, &bytes))
-            .map_err(|error| JournalError::write("writing", self.dir.join(FILE), &error))?;
+        self.save(&record)?;
         let name = self.link.dir(&format!("claims/{process:016x}-{number}"));
-        let salts: Vec<u8> = self.needed(true).into_iter().flat_map(u64::to_le_bytes).collect();
-        store.put(name.clone(), salts.into(), false)().map_err(|error| self.link.fail(error))?;
+        let salts = self.needed(true).into_iter().chain(record.kept.iter().map(|it| it.0));
+        let salts: Vec<u8> = salts.flat_map(u64::to_le_bytes).collect();
+        let written = store.put(name.clone(), salts.into(), false)();
+        written.map_err(|error| self.link.fail_writes(error))?;
+        self.link.recover_writes();
+        let replaced = lock(&self.current).replace((name, Instant::now()));
         // Nothing waits for this request, because a sweep removes what it leaves.
-        drop(store.delete(Vec::from_iter(lock(&self.current).replace(name))));
+        drop(store.delete(Vec::from_iter(replaced.map(|(name, _)| name))));
         Ok(())
     }
 
-    /// Removes this log's earlier claims, and returns those of other copies.
+    /// Removes this directory's earlier claims, and returns those of others.
     pub(crate) fn remove_old_claims(&self) -> Result<Vec<String>, JournalError> {
         let store = self.link.usable()?;
         let mut claims = store.list(self.link.dir("claims"), true)().map_err(unavailable)?;
-        let (old, others) = {
+        let (old, others): (_, Vec<_>) = {
             let record = lock(&self.record);
-            let current = lock(&self.current);
+            let current = self.current();
             claims.retain(|name| Some(name) != current.as_ref());
             claims.into_iter().partition(|name| record.has(name))
         };
         store.delete(old)().map_err(unavailable)?;
+        // A process that runs publishes its claim again if that has been removed.
+        let processes = others.iter().filter_map(|name| Some(parse_claim(name)?.0)).collect();
+        let mut known = lock(&self.others);
+        let mut sweeps_from = lock(&self.sweeps_from);
+        if sweeps_from.is_none() || !known.is_subset(&processes) {
+            *sweeps_from = Some(Instant::now() + GRACE);
+        }
+        *known = processes;
         Ok(others)
     }
 
-    /// Removes the objects that no claim lists. Returns the claim of another copy of the log, if one
-    /// keeps objects that this copy does not need.
+    /// Returns when a sweep can remove objects, or `None` if the claims have not been listed yet.
+    pub(crate) fn sweeps_from(&self) -> Option<Instant> {
+        *lock(&self.sweeps_from)
+    }
+
+    /// Removes the objects that no claim lists.
     ///
     /// `check_removals` must prove that no file without a lease can return after a crash.
     pub(crate) fn sweep(
         &self,
         with_readers: bool,
         check_removals: impl FnOnce() -> Result<(), JournalError>,
-    ) -> Result<Option<String>, JournalError> {
+    ) -> Result<Swept, JournalError> {
         let store = self.link.usable()?;
         // A file is claimed before it has objects, so the claims must be read after this.
         let objects = store.list(self.link.dir("files"), true)().map_err(unavailable)?;
-        let needed = self.needed(with_readers);
+        let mut needed = self.needed(with_readers);
+        needed.extend(lock(&self.record).kept.iter().map(|it| it.0));
         check_removals()?;
         let others = self.remove_old_claims()?;
-        let mut claimed = BTreeMap::new();
+        if self.sweeps_from() > Some(Instant::now()) {
+            return Ok(Swept::Postponed);
+        }
+        let mut claimed = BTreeSet::new();
         for name in others.iter().filter(|name| !name.contains('#')) {
             let salts = store.get(name.clone())().map_err(unavailable)?;
             let salts =
                 salts.ok_or_else(|| unavailable(format!("{name} has just been replaced")))?;
-            claimed.extend(salts.as_chunks().0.iter().map(|it| (u64::from_le_bytes(*it), name)));
+            claimed.extend(salts.as_chunks().0.iter().map(|it| u64::from_le_bytes(*it)));
         }
         let mut unused = Vec::new();
-        let mut obstacle = None;
+        let mut held = 0;
         for name in objects {
             let salt = name.split('/').nth(2).and_then(|it| u64::from_str_radix(it, 16).ok());
-            match salt.filter(|salt| !needed.contains(salt)).map(|salt| claimed.get(&salt)) {
-                Some(Some(claim)) if !planted!(ClaimsIgnored) => obstacle = Some((*claim).clone()),
+            match salt.filter(|salt| !needed.contains(salt)).map(|salt| claimed.contains(&salt)) {
+                Some(true) if !planted!(ClaimsIgnored) => held += 1,
                 Some(_) => unused.push(name),
                 None => {}
             }
         }
         store.delete(unused)().map_err(unavailable)?;
-        Ok(obstacle)
+        Ok(if held == 0 { Swept::All } else { Swept::Held(held) })
     }
 
     /// Removes this process's claim and forgets the location, unless a file still needs them.
@@ -259,26 +301,10 @@ impl Claims {
         if !self.needed(true).is_empty() {
             return Ok(false);
         }
-        let current = Vec::from_iter(lock(&self.current).clone());
+        let current = Vec::from_iter(self.current());
         self.link.usable()?.delete(current)().map_err(unavailable)?;
         let path = self.dir.join(FILE);
         self.env.disk.remove(&path).map_err(|error| JournalError::io("removing", path, &error))?;
         Ok(true)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// These bytes are on users' disks. Never change the expected values.
-    #[test]
-    fn record_matches_golden_bytes() {
-        let record = Record { url: "s3://b".into(), claims: vec![(0x1f, 300)] };
-        let golden = b"\x01\x06s3://b\x1f\xac\x02\x42\xc4\xed\xeb";
-        assert_eq!(record.encode(), golden);
-        assert!((0..golden.len()).all(|len| Record::decode(&golden[..len]).is_none()));
-        assert!(record.has("a/claims/1f-300") && !record.has("a/claims/1f-301"));
-        assert_eq!(Record::decode(golden), Some(record));
     }
 }

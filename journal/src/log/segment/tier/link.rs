@@ -29,8 +29,10 @@ pub(crate) fn unavailable(reason: impl ToString) -> JournalError {
 pub(crate) struct Link {
     pub prefix: String,
     pub store: OnceLock<Arc<dyn TierStore>>,
-    /// The last request's failure. Until a probe clears it, no other request waits for the store.
+    /// The last read's failure. Until a probe clears it, no other request waits for the store.
     failure: Mutex<Option<JournalError>>,
+    /// The same for writes. Reads continue, for example from the one of two mirrors that is left.
+    write_failure: Mutex<Option<JournalError>>,
     pub cache_bytes: u64,
     cache: Mutex<Cache>,
     pub uploaded: AtomicU64,
@@ -52,6 +54,7 @@ impl Link {
             prefix: log_id.to_string(),
             store: OnceLock::new(),
             failure: Mutex::default(),
+            write_failure: Mutex::default(),
             cache_bytes,
             cache: Mutex::default(),
             uploaded: AtomicU64::new(0),
@@ -85,28 +88,48 @@ impl Link {
         self.store.get().map(|store| &**store).ok_or_else(|| unavailable(missing))
     }
 
-    /// Returns the store, unless it is known to fail.
-    pub(crate) fn usable(&self) -> Result<&dyn TierStore, JournalError> {
+    /// Returns the store, unless reads are known to fail.
+    pub(crate) fn readable(&self) -> Result<&dyn TierStore, JournalError> {
         let store = self.attached()?;
         lock(&self.failure).clone().map_or(Ok(store), Err)
     }
 
+    /// Returns the store, unless reads or writes are known to fail.
+    pub(crate) fn usable(&self) -> Result<&dyn TierStore, JournalError> {
+        let store = self.readable()?;
+        lock(&self.write_failure).clone().map_or(Ok(store), Err)
+    }
+
     /// Returns whether any request has failed since the last successful probe.
     pub(super) fn has_failed(&self) -> bool {
-        lock(&self.failure).is_some()
+        lock(&self.failure).is_some() || lock(&self.write_failure).is_some()
     }
 
     pub(super) fn fail(&self, reason: impl ToString) -> JournalError {
         let error = unavailable(reason);
         if lock(&self.failure).replace(error.clone()).is_none() {
+            tracing::warn!(%error, "tiered events cannot be read until the store works again");
+        }
+        error
+    }
+
+    pub(super) fn fail_writes(&self, reason: impl ToString) -> JournalError {
+        let error = unavailable(reason);
+        if lock(&self.write_failure).replace(error.clone()).is_none() {
             tracing::warn!(%error, "events stay on this node's disk until the store works again");
         }
         error
     }
 
-    pub(super) fn recover(&self) {
+    pub(super) fn recover_reads(&self) {
         if lock(&self.failure).take().is_some() {
-            tracing::info!("the store of tiered history works again");
+            tracing::info!("the store of tiered history can be read again");
+        }
+    }
+
+    pub(super) fn recover_writes(&self) {
+        if lock(&self.write_failure).take().is_some() {
+            tracing::info!("the store of tiered history can be written again");
         }
     }
 
@@ -137,7 +160,7 @@ impl Link {
 
     /// Downloads an object. The inner error says why it is lost.
     pub(super) fn download(&self, key: Key) -> Result<Result<Bytes, String>, JournalError> {
-        let store = self.usable()?;
+        let store = self.readable()?;
         match store.get(self.name(key))() {
             Ok(Some(object)) => {
                 self.downloaded.fetch_add(object.len() as u64, Relaxed);

@@ -22,4 +22,5 @@
 pub(crate) mod claims;
 pub(crate) mod link;
 pub(crate) mod objects;
+pub(crate) mod record;
 pub(crate) mod upload;

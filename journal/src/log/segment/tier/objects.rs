@@ -194,3 +194,12 @@ impl DiskFile for Objects {
         self.local.len()
     }
 }
+
+/// Decodes a file's streams, and checks that they survive a round trip.
+#[cfg(feature = "fuzzing")]
+#[must_use]
+pub fn fuzz(payload: &[u8]) -> bool {
+    let Some(streams) = Streams::decode(payload) else { return false };
+    assert_eq!(Streams::decode(&streams.encode()[HEADER_BYTES..]), Some(streams));
+    true
+}

@@ -148,7 +148,7 @@ impl Upload {
         while self.in_flight.len() > in_flight
             && let Some((_, object, pending)) = self.in_flight.pop_front()
         {
-            pending().map_err(|error| io::Error::other(link.fail(error)))?;
+            pending().map_err(|error| io::Error::other(link.fail_writes(error)))?;
             link.uploaded.fetch_add(object.len() as u64, Relaxed);
         }
         Ok(())

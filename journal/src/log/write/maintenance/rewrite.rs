@@ -38,8 +38,10 @@ pub(super) enum Place {
 impl Maintenance {
     /// Returns whether a file can be read, as far as is known.
     pub(super) fn can_rewrite(&self, sealed: &Sealed) -> bool {
+        let claims = &self.shared.claims;
+        let can_return = self.shared.config.tier.url.is_empty() && claims.link.readable().is_ok();
         self.damages.is_intact(&sealed.path)
-            && (sealed.objects.is_none() || self.shared.claims.is_ready())
+            && (sealed.objects.is_none() || claims.is_ready() || can_return)
     }
 
     /// Rewrites a condemned file, or moves, merges, compacts or indexes files if that is due.
@@ -246,6 +248,8 @@ impl Maintenance {
         let bytes = bytes.sum();
         let free_space = self.shared.env.disk.check_space(self.shared.dir(), bytes);
         free_space.map_err(|error| JournalError::DiskFull { message: error.to_string() })?;
+        let salts = inputs.iter().filter_map(|it| Some(it.objects.as_ref()?.lease.salt));
+        self.shared.claims.keep(&Vec::from_iter(salts))?;
         let marked = self.shared.marked();
         // A merge can take minutes, so keep sealing: unsealed segments use memory and delay
         // appends.
@@ -274,6 +278,10 @@ impl Maintenance {
             files = inputs.len(),
             "merged"
         );
+        // No object may outlast its key, or stay in plaintext.
+        if inputs.iter().any(|input| input.master != merged.master) {
+            self.shared.claims.expire_kept();
+        }
         self.shared.files.change(|set| {
             let at = set.sealed.iter().position(|sealed| Arc::ptr_eq(sealed, &inputs[0]));
             if let Some(at) = at {
