@@ -41,7 +41,7 @@ fn code(cell: &str) -> Vec<&str> {
 /// Returns all pages: those of the book and the top-level documents.
 fn pages() -> Vec<PathBuf> {
     let root = root();
-    let beside = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "examples/README.md"];
+    let beside = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "examples/README.md", FAULTS];
     let mut pages: Vec<_> = beside.iter().map(|page| root.join(page)).collect();
     let docs = root.join("docs");
     let inside = fs::read_dir(&docs).unwrap().map(|entry| entry.unwrap().path());
@@ -245,8 +245,10 @@ fn bugs() -> BTreeSet<(String, String)> {
     pairs.map(|(bug, what)| (bug.name.to_owned(), what.name().to_owned())).collect()
 }
 
+const FAULTS: &str = "testkit/src/scenarios/README.md";
+
 fn catalogue() -> Vec<(String, String)> {
-    let rows = table("docs/internals/how-tested.md", "Catalogue");
+    let rows = table(FAULTS, "Catalogue");
     rows.iter().map(|row| (code(&row[0])[0].to_owned(), row[1].clone())).collect()
 }
 
@@ -255,7 +257,7 @@ fn catalogue_lists_exactly_the_planted_bugs() {
     let mut listed: Vec<_> = catalogue().into_iter().map(|(name, _)| name).collect();
     listed.sort_unstable();
     let known: BTreeSet<_> = bugs().into_iter().map(|(name, _)| name).collect();
-    assert_eq!(listed, known.into_iter().collect::<Vec<_>>(), "docs/internals/how-tested.md");
+    assert_eq!(listed, known.into_iter().collect::<Vec<_>>(), "{FAULTS}");
 }
 
 #[test]
@@ -264,7 +266,7 @@ fn catalogue_lists_detecting_scenarios() {
     for (name, scenarios) in catalogue() {
         listed.extend(scenarios.split(", ").map(|scenario| (name.clone(), scenario.to_owned())));
     }
-    assert_eq!(listed, bugs(), "docs/internals/how-tested.md");
+    assert_eq!(listed, bugs(), "{FAULTS}");
 }
 
 /// A fault can expose a bug only if a scenario that detects the bug injects that fault.
@@ -272,7 +274,7 @@ fn catalogue_lists_detecting_scenarios() {
 fn fault_table_lists_exposed_bugs() {
     let (known, mut named) = (bugs(), BTreeSet::new());
     let scenarios = ["log", "snapshot", "flips", "journal", "cluster"];
-    for row in table("docs/internals/how-tested.md", "Faults") {
+    for row in table(FAULTS, "Faults") {
         let drawn = scenarios.iter().zip(&row[2..]).filter(|(_, how)| *how == "x");
         let drawn: Vec<&str> = drawn.map(|(name, _)| *name).collect();
         for bug in code(&row[row.len() - 1]) {
@@ -283,7 +285,7 @@ fn fault_table_lists_exposed_bugs() {
     }
     for scenario in ["bootstrap", "backup", "projections", "sites", "everything"] {
         let heading = format!("Faults in the `{scenario}` scenario");
-        for row in table("docs/internals/how-tested.md", &heading) {
+        for row in table(FAULTS, &heading) {
             for bug in code(&row[1]) {
                 assert!(known.contains(&(bug.to_owned(), scenario.to_owned())), "{bug}");
                 named.insert(bug.to_owned());
@@ -291,5 +293,5 @@ fn fault_table_lists_exposed_bugs() {
         }
     }
     let all: BTreeSet<_> = known.into_iter().map(|(name, _)| name).collect();
-    assert_eq!(named, all, "docs/internals/how-tested.md");
+    assert_eq!(named, all, "{FAULTS}");
 }

@@ -133,7 +133,13 @@ fn detect(what: What, bug: &Bug, seed: u64) -> Option<String> {
 
 /// Returns text that a bug's violation must contain.
 fn required_text(bug: &Bug) -> &'static str {
-    if bug.name == "outbox-blocks-work" { "V: hop" } else { "" }
+    match bug.name {
+        "outbox-blocks-work" => "V: hop",
+        "claims-ignored" | "copy-owns-objects" => "is missing; after copy_with_tier_url",
+        "unowned-ignored" => "is complete, but it is in the tiered object",
+        "old-record-accepted" => "W: both nodes continue alone",
+        _ => "",
+    }
 }
 
 /// Returns the maximum number of seeds for a bug, regardless of its median.

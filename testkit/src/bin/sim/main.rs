@@ -61,8 +61,8 @@ struct Args {
     /// Number of seeds per scenario.
     #[arg(long, default_value_t = 1000)]
     seeds: u64,
-    /// The first seed.
-    #[arg(long, default_value_t = 0)]
+    /// The first seed, or `random`, which picks and prints one. Use that for long runs.
+    #[arg(long, default_value_t = 0, value_parser = first_seed)]
     seed: u64,
     /// Plant this bug, or each bug in turn (all), and stop when it is found.
     #[arg(long, value_name = "NAME", value_parser = bugs)]
@@ -114,6 +114,15 @@ fn scenarios(name: &str) -> Result<Scenarios, String> {
         return Err(format!("must be one of: all, {}", names.join(", ")));
     }
     Ok(Scenarios(found))
+}
+
+fn first_seed(text: &str) -> Result<u64, std::num::ParseIntError> {
+    if text != "random" {
+        return text.parse();
+    }
+    let seed = duractor::Env::production().entropy.next_u64() % 1_000_000_000;
+    eprintln!("Starting at seed {seed}.");
+    Ok(seed)
 }
 
 fn replay(text: &str) -> Result<(What, u64), String> {

@@ -38,7 +38,7 @@ pub(crate) const STANDALONE: u32 = 0;
 /// The distribution from which a plan is drawn.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Preset {
-    /// Any features and mistakes, with short loads and mostly standalone nodes.
+    /// Any features and mistakes, with short loads. Half of the deployments are clusters.
     Everything,
     /// Backups of mostly clusters under a long load, and many restores.
     Backup,
@@ -83,6 +83,7 @@ impl Plan {
         backup.keep_count = 1 + rng.index(2);
         // The low limit splits copies into several steps.
         backup.bytes_per_s = [0, 128 << 10][rng.index(2)];
+        (backup.read_back_interval_ms, backup.read_back_per_min) = (0, 60_000);
         let mut plan = Self {
             features: BTreeSet::from([Name::Nodes]),
             faults: Fault::ALL.iter().copied().collect(),
@@ -110,7 +111,7 @@ impl Plan {
                 plan.faults.retain(|_| rng.chance(0.5));
                 plan.mistakes = [0, 1, 1, 2][rng.index(4)];
                 plan.loads_ms = vec![500 + rng.below(1_000), 300 + rng.below(500)];
-                plan.sizes = &[STANDALONE, STANDALONE, STANDALONE, STANDALONE, STANDALONE, 1, 3];
+                plan.sizes = &[STANDALONE, STANDALONE, STANDALONE, 1, 3, 3, 3, 3];
                 // Drills take many seconds, in which frequent full backups would only cost time.
                 plan.backup.full_interval_ms *= 5;
             }

@@ -53,6 +53,12 @@ bugs! {
         StaleTakesOver = "stale-takes-over", plants node_defect::StaleTakesOver;
         /// An old copy of a node that was alone does not check the witness.
         OldClaimAccepted = "old-claim-accepted", plants node_defect::OldClaimAccepted;
+        /// A copy of a directory removes the tiered objects of an original that is stopped.
+        CopyOwnsObjects = "copy-owns-objects", plants journal_defect::CopyOwnsObjects;
+        /// An erasure completes although the tier has the logs from before a restore.
+        UnownedIgnored = "unowned-ignored", plants journal_defect::UnownedIgnored;
+        /// A node trusts a witness that has gone back to an earlier state.
+        OldRecordAccepted = "old-record-accepted", plants node_defect::OldRecordAccepted;
     }
     const ALL: &[Self];
 }
@@ -79,7 +85,9 @@ impl Defect {
             Self::ActorAskedAgain => (&[Name::Actors], "snapshots_removed"),
             Self::RepairUnwritten => (&[Backups], "snapshots_removed"),
             Self::TierUnverified => (&[Name::Tier], "snapshots_removed"),
-            Self::ClaimsIgnored => (&[Name::Tier], "copy_with_tier_url"),
+            Self::ClaimsIgnored | Self::CopyOwnsObjects => (&[Name::Tier], "copy_with_tier_url"),
+            Self::UnownedIgnored => (&[Name::Tier, Name::Restores, Erasure], "snapshots_removed"),
+            Self::OldRecordAccepted => (&[Name::Witness], "witness_put_back"),
             Self::InheritedEventsMissed => (&[Postgres, Name::Splits, Backups], "location_emptied"),
             Self::StaleTakesOver => (&[Name::Witness], "stale_node_started"),
             Self::OldClaimAccepted => (&[Name::Witness], "old_copy_alone"),

@@ -27,11 +27,10 @@ impl Feature for Activities {
 
 /// Checks that each call of a diary or a workflow has had one idempotency key, which is its own.
 pub(super) fn check_keys(swarm: &Swarm) -> Checked {
-    // If a history loses a diary's call, its client's retry is a new call.
-    let may_lose = swarm.has(Name::Sites) || swarm.has(Name::Postgres);
     let (mut keys, mut calls) = (BTreeSet::new(), BTreeSet::new());
     for (key, call @ (write, started)) in swarm.run.outside.lock().clone() {
-        let is_exempt = may_lose && started == 0;
+        // If a history loses a diary's call, its client's retry is a new call.
+        let is_exempt = started == 0 && swarm.state().unsafe_writes.contains(&Write::Entry(write));
         if !keys.insert(key) || !(calls.insert(call) || is_exempt) {
             return violated(format!(
                 "A: call {write} has two idempotency keys, or another call's"

@@ -153,7 +153,7 @@ impl Feature for Erasure {
                 }
                 checked => Ok(checked.map(drop)),
             };
-            swarm.primary().eventually("the erasures to complete", attempt).await??;
+            swarm.attended("the erasures to complete", attempt).await??;
             swarm.check_present().await
         })
     }

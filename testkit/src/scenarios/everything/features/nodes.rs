@@ -25,12 +25,10 @@ impl Feature for Nodes {
     fn mistakes<'a>(&'a self, swarm: &'a Swarm, rng: Rng) -> Vec<Mistake<'a>> {
         let world = swarm.primary();
         let has_replicas = world.ids().len() == 3 && !world.has(Name::Postgres);
-        // An old directory may need tiered objects that have been removed since.
-        let can_go_back = world.is_standalone() && !world.has(Name::Tier);
         vec![
             mistake("disk_full", has_replicas, fill_disk(swarm, rng.clone())),
             mistake("old_replica", has_replicas, put_back_replica(swarm, rng.clone())),
-            mistake("old_directory", can_go_back, put_back_directory(swarm, rng.clone())),
+            mistake("old_directory", world.is_standalone(), put_back_directory(swarm, rng.clone())),
             mistake("snapshots_removed", world.is_standalone(), remove_snapshots(swarm, rng)),
         ]
     }
@@ -128,6 +126,15 @@ async fn fill_disk(swarm: &Swarm, mut rng: Rng) -> Checked {
     let world = swarm.primary();
     let full = world.any_node(&mut rng);
     let other = world.other_than(full, &mut rng);
+    fill(&world, full, other).await;
+    wait(STATUS_DELAY_MS).await;
+    check_claim(swarm, other, &mut rng).await?;
+    world.heal();
+    world.until_whole().await
+}
+
+/// Takes a disk's free space away, and writes on another node until the log has noticed.
+pub(super) async fn fill(world: &World, full: NodeId, other: NodeId) {
     let disk = world.place(full).sim().disk().clone();
     disk.set_capacity(Some(disk.used_bytes()));
     let is_full =
@@ -140,10 +147,6 @@ async fn fill_disk(swarm: &Swarm, mut rng: Rng) -> Checked {
         // Writes to the full node's own shards fail until it has given them up.
         let _ = world.ask_on(other, async |node| entities::fill(node, number).await).await;
     }
-    wait(STATUS_DELAY_MS).await;
-    check_claim(swarm, other, &mut rng).await?;
-    world.heal();
-    world.until_whole().await
 }
 
 /// Takes back one of the two replicas that have some writes, and leaves it with the third.

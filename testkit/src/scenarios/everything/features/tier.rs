@@ -1,15 +1,18 @@
 //! Tiered history, in a store that fails and sometimes loses a write that it has acknowledged.
 //!
 //! Every replica can read all of its events, and its log fits in the budget. The store has no erased
-//! diary, and none in plaintext if the nodes have keys.
+//! diary, and none in plaintext if the nodes have keys. No copy of a directory harms its original.
 
 use bytes::Bytes;
 use duractor::cluster::Phase;
 use duractor_backup::{
-    TierLocation,
+    Location, TierLocation,
     store::{MemoryStore, Store, StoreError, StoreFuture},
 };
-use duractor_journal::{ReplayRange, tier::TierStatus};
+use duractor_journal::{
+    ReplayRange,
+    tier::{TierStatus, TierStore},
+};
 use futures_util::{
     TryStreamExt,
     stream::{self, BoxStream},
@@ -87,52 +90,92 @@ impl Tier {
         Self { run: run.clone(), store: Arc::new(Immediate { objects: <_>::default(), state }) }
     }
 
-    /// Returns an object that contains some bytes. Those of a replaced node are removed later.
-    fn find(&self, swarm: &Swarm, bytes: &[u8]) -> Option<String> {
-        let mut prefixes = Vec::new();
-        for world in swarm.worlds() {
-            let nodes = world.ids().into_iter().filter_map(|id| world.process(id));
-            prefixes.extend(nodes.filter_map(|(_, node)| Some(status(&node)?.prefix)));
-        }
-        let objects = self.store.objects.objects();
-        let mut used = objects.iter().filter(|it| prefixes.iter().any(|dir| it.0.starts_with(dir)));
-        let found = used.find(|(_, all)| all.windows(bytes.len()).any(|it| it == bytes));
+    /// Returns an object that contains some bytes, either as it is stored or once it is decrypted.
+    fn find(&self, bytes: &[u8], decrypts: bool) -> Option<String> {
+        let objects = self.store.objects.clone();
+        let env = SimEnv::new(0).env();
+        let reader =
+            TierLocation::immediate(Arc::new(objects.clone()), self.run.keyring(&env), env);
+        let all = objects.objects().clone();
+        let mut all = all.into_iter().map(|(name, stored)| {
+            let read = decrypts.then(|| reader.get(name.clone())().ok()?).flatten();
+            (name, read.unwrap_or(stored))
+        });
+        let found = all.find(|(_, all)| all.windows(bytes.len()).any(|it| it == bytes));
         found.map(|(name, _)| format!("the tiered object {name}"))
     }
 
-    /// Starts a copy of a standalone node's directory without `tier.url`. It takes its events back
-    /// and removes the objects that it no longer needs, which must not harm the original.
+    /// Starts a copy of a standalone node's directory, beside the original or while that is stopped.
+    /// The copy takes its events back or erases some, which must not harm the original.
     async fn start_copy(&self, swarm: &Swarm, mut rng: Rng) -> Checked {
         let world = swarm.primary();
+        let (is_stopped, has_url) = (rng.chance(0.6), rng.chance(0.5));
         let mut layout = swarm.scratch_layout();
         layout.features.insert(Name::Tier);
         layout.shards = world.layout().shards;
+        let settings = world.layout().config.clone().into_iter();
+        let is_copied =
+            |key: &str| has_url && (key.starts_with("tier.") || key.starts_with("log."));
+        layout.config.extend(settings.filter(|(key, _)| is_copied(key)));
+        if is_stopped {
+            world.halt();
+        }
+        let disk = world.place(FIRST).sim().disk().clone();
+        // An erasure in a clone of a stopped node's volume is not covered.
+        let is_clone = rng.chance(0.5) && !(is_stopped && has_url);
         let copy = swarm.add_world(layout, &mut rng);
-        copy.place(FIRST).put_back(&world.place(FIRST).sim().disk().fork(0));
+        let copied = if is_clone { disk.fork(0) } else { disk.copy_files() };
+        copy.place(FIRST).put_back(&copied);
         copy.resume().await?;
-        let is_back = async |node: &Node| {
-            status(node).filter(|it| it.bytes > 0).map_or(Ok(()), |it| Err(format!("{it:?}")))
-        };
-        copy.retry("the return of the events", is_back).await?;
-        wait(10_000).await;
+        if has_url {
+            for id in (0..entities::DIARIES).map(entities::id_of) {
+                let _ = copy.ask(async |node| node.erase(&id).await).await;
+            }
+        } else {
+            let is_back = async |node: &Node| {
+                status(node).filter(|it| it.bytes > 0).map_or(Ok(()), |it| Err(format!("{it:?}")))
+            };
+            copy.retry("the return of the events", is_back).await?;
+        }
+        wait(12_000).await;
         copy.finish().await;
-        // The operator deletes the copy's claim. A restart then empties the original's cache.
-        let process = |name: &str| name.split('-').next().map(str::to_owned);
+        // A restart empties the original's cache.
         world.halt();
-        let before: BTreeSet<_> =
-            self.store.objects.objects().keys().map(|it| process(it)).collect();
-        let prefix = format!("{}/claims/", self.prefix_after_restart(&world).await?);
-        self.store
-            .objects
-            .objects()
-            .retain(|it, _| !it.starts_with(&prefix) || !before.contains(&process(it)));
+        world.resume().await?;
         read_all(&world).await.map(drop)
     }
 
-    async fn prefix_after_restart(&self, world: &Arc<World>) -> Checked<String> {
-        world.resume().await?;
-        world.retry("the status", async |node| status(node).map(|it| it.prefix).ok_or("none")).await
+    /// Runs `duractor tier clean`, and waits until the node has no more use for it.
+    async fn clean(&self, world: Arc<World>, id: NodeId) -> Checked {
+        let clean = async || {
+            let (_, node) = world.process(id).ok_or("the node is down")?;
+            let location = Location::new("tier", self.store.clone(), None, node.env().clone());
+            location.clean_tier(&node, false).await.map_err(|error| error.to_string())
+        };
+        let removed = world.eventually("the removal of unowned objects", clean).await?;
+        world.log_step(97, || format!("the operator removes {removed:?}"));
+        world.count("tiers_cleaned");
+        let is_clean = async || match world.ids().into_iter().find(|id| has_leftovers(&world, *id))
+        {
+            Some(id) => Err(format!("{:?}", world.process(id).and_then(|(_, it)| status(&it)))),
+            None => Ok(()),
+        };
+        world.eventually("the status to show no unowned objects", is_clean).await
     }
+}
+
+/// Returns whether a node has a sealed file that is not tiered, according to the kind in its header.
+fn has_local_file(world: &World, id: NodeId) -> bool {
+    let disk = world.place(id).sim().disk().clone();
+    let mut sealed = disk
+        .files()
+        .into_iter()
+        .filter(|(path, _)| path.extension().is_some_and(|it| it == "sealed"));
+    sealed.any(|(path, _)| disk.peek(&path).is_some_and(|bytes| bytes.get(12) != Some(&3)))
+}
+
+fn has_leftovers(world: &World, id: NodeId) -> bool {
+    world.process(id).and_then(|(_, node)| status(&node)).is_some_and(|it| it.has_leftovers)
 }
 
 /// Reads the events of each diary on each node, and returns the diaries that have some.
@@ -201,6 +244,13 @@ impl Feature for Tier {
         })
     }
 
+    fn remedy<'a>(&'a self, swarm: &'a Swarm) -> Option<Step<'a>> {
+        swarm.worlds().into_iter().find_map(|world| {
+            let id = world.ids().into_iter().find(|id| has_leftovers(&world, *id))?;
+            Some(self.clean(world, id).boxed_local())
+        })
+    }
+
     fn mistakes<'a>(&'a self, swarm: &'a Swarm, rng: Rng) -> Vec<Mistake<'a>> {
         let is_alone = swarm.primary().is_standalone() && !swarm.has(Name::Sites);
         vec![mistake("copy_with_tier_url", is_alone, self.start_copy(swarm, rng))]
@@ -211,13 +261,16 @@ impl Feature for Tier {
             let world = swarm.primary();
             let mut has_moved = false;
             for id in world.ids() {
-                // The framework's own events stay on the disk, and can exceed so small a budget.
+                // What stays on the disk of a tiered file can exceed so small a budget.
+                let is_excused = |problem: &String| {
+                    problem.contains("local_bytes") && !has_local_file(&world, id)
+                };
                 let is_well = async |node: &Node| match status(node).unwrap_or_default() {
-                    it if it.problems.iter().all(|it| it.contains("local_bytes")) => Ok(it.bytes),
+                    it if it.problems.iter().all(is_excused) => Ok(it.bytes),
                     it => Err(it.problems.join("; ")),
                 };
                 let well = async || world.ask_on(id, &is_well).await;
-                has_moved |= world.eventually("tiered history", well).await? > 0;
+                has_moved |= swarm.attended("tiered history", well).await? > 0;
             }
             let read = read_all(&world).await?;
             if let Some(cluster) = world.clusters().next() {
@@ -236,8 +289,7 @@ impl Feature for Tier {
                         true => Err(format!("the objects of {member} remain")),
                         false => Ok(()),
                     };
-                    wait(12_000).await;
-                    world.eventually("the removal of a member's history", is_gone).await?;
+                    swarm.attended("the removal of a member's history", is_gone).await?;
                     world.count("tiers_of_members_removed");
                 }
             }
@@ -245,7 +297,7 @@ impl Feature for Tier {
                 swarm.run.acted(Name::Tier, read);
             }
             match self
-                .find(swarm, &entities::secret_of(0)[1..])
+                .find(&entities::secret_of(0)[1..], false)
                 .filter(|_| swarm.has(Name::Encryption))
             {
                 Some(place) => violated(format!("S: {place} has encrypted data in plaintext")),
@@ -254,7 +306,7 @@ impl Feature for Tier {
         })
     }
 
-    fn copy_of(&self, swarm: &Swarm, diary: usize, _: &ErasureStatus) -> Option<String> {
-        self.find(swarm, &entities::secret_of(diary)).map(|place| format!("it is in {place}"))
+    fn copy_of(&self, _: &Swarm, diary: usize, _: &ErasureStatus) -> Option<String> {
+        self.find(&entities::secret_of(diary), true).map(|place| format!("it is in {place}"))
     }
 }

@@ -105,12 +105,9 @@ impl Feature for Witness {
     fn mistakes<'a>(&'a self, swarm: &'a Swarm, rng: Rng) -> Vec<Mistake<'a>> {
         vec![
             mistake("stale_node_started", true, self.start_stale(swarm, rng.clone())),
-            // The copy's claim on tiered objects would wait for an operator to delete it.
-            mistake(
-                "old_copy_in_sync",
-                !swarm.has(Name::Tier),
-                put_back_seated(swarm, rng.clone()),
-            ),
+            mistake("old_copy_in_sync", true, put_back_seated(swarm, rng.clone())),
+            mistake("witness_put_back", true, self.put_back(swarm, rng.clone())),
+            mistake("disk_full_beside_witness", true, fill_disk(swarm, rng.clone())),
             mistake("old_copy_alone", true, put_back_alone(swarm, rng.clone())),
             mistake("separate_witnesses", true, self.separate(swarm, rng)),
         ]
@@ -164,13 +161,27 @@ impl Witness {
         until_alone(&world).await?;
         swarm.write(&DIARIES, &mut rng).await?;
         world.stop(other, Stop::Crashed);
-        if rng.chance(0.3) {
-            self.bucket.objects().clear();
-        }
+        let unmounted = rng.chance(0.3).then(|| std::mem::take(&mut *self.bucket.objects()));
         world.start(stale, false);
         expect_no_writes(&world, "on a node that is not in sync").await?;
         world.stop(stale, Stop::Killed);
+        self.bucket.objects().extend(unmounted.into_iter().flatten());
         world.start(other, false);
+        swarm.write(&DIARIES, &mut rng).await?;
+        reunite(swarm).await
+    }
+
+    /// Cuts the link, and then takes the witness back to when both nodes had a seat.
+    async fn put_back(&self, swarm: &Swarm, mut rng: Rng) -> Checked {
+        let (world, victim, _) = pick(swarm, &mut rng).await?;
+        let earlier = self.bucket.objects().clone();
+        world.partition(victim, None, OUTAGE.as_millis() as u64);
+        until_alone(&world).await?;
+        swarm.write(&DIARIES, &mut rng).await?;
+        // A node that has not read the claim yet cannot know of it.
+        wait(1_000).await;
+        *self.bucket.objects() = earlier;
+        wait(rng.below(2 * TAKEOVER_MS)).await;
         swarm.write(&DIARIES, &mut rng).await?;
         reunite(swarm).await
     }
@@ -195,6 +206,17 @@ impl Witness {
         world.stop(SECOND, Stop::Killed);
         reunite(swarm).await
     }
+}
+
+/// A node whose disk is full must not stop the writes of the other one.
+async fn fill_disk(swarm: &Swarm, mut rng: Rng) -> Checked {
+    let (world, full, other) = pick(swarm, &mut rng).await?;
+    super::nodes::fill(&world, full, other).await;
+    for number in 0..8 {
+        let write = async || world.ask_on(other, async |it| entities::fill(it, number).await).await;
+        world.eventually("a write beside a full disk", write).await?;
+    }
+    reunite(swarm).await
 }
 
 /// Starts a node by itself from a copy that was taken while it was in sync.

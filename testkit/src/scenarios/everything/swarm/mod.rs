@@ -12,7 +12,7 @@ pub(crate) use self::{
 };
 use super::{
     entities::DIARIES,
-    history::{Bounds, Contents, History},
+    history::{Bounds, Contents, History, Write},
     names::Name,
     plan::STANDALONE,
     run::Run,
@@ -97,6 +97,11 @@ pub(crate) trait Feature: Send + Sync {
         Box::pin(ready(Ok(())))
     }
 
+    /// Returns what a status asks the operator to do, if anything.
+    fn remedy<'a>(&'a self, swarm: &'a Swarm) -> Option<Step<'a>> {
+        None
+    }
+
     /// Returns the feature's mistakes. At most one of them is run.
     fn mistakes<'a>(&'a self, swarm: &'a Swarm, rng: Rng) -> Vec<Mistake<'a>> {
         Vec::new()
@@ -135,6 +140,8 @@ pub(crate) struct State {
     pub(crate) erasing: BTreeSet<usize>,
     /// The diaries whose erasure was reported as complete. They must be erased everywhere.
     pub(crate) erased: BTreeSet<usize>,
+    /// The writes that were not safe when a history ended. A client's retry makes each a new one.
+    pub(crate) unsafe_writes: BTreeSet<Write>,
     /// The number of the load that runs or ran last, from 0.
     pub(crate) load: usize,
     pub(crate) is_ending: bool,
@@ -249,6 +256,27 @@ impl Swarm {
         self.primary().eventually(what, attempt).await
     }
 
+    /// Repeats an attempt until it succeeds. The operator meanwhile does what a status asks for,
+    /// after which the time limit begins again.
+    pub(crate) async fn attended<T>(
+        &self,
+        what: &str,
+        mut attempt: impl AsyncFnMut() -> Result<T, String>,
+    ) -> Checked<T> {
+        let remedy = || self.features.iter().find_map(|(_, feature)| feature.remedy(self));
+        for _ in 0..3 {
+            let attempt = async || match attempt().await {
+                Ok(done) => Ok(Ok(done)),
+                Err(error) => remedy().map(Err).ok_or(error),
+            };
+            match self.primary().eventually(what, attempt).await? {
+                Ok(done) => return Ok(done),
+                Err(remedy) => remedy.await?,
+            }
+        }
+        self.primary().eventually(what, attempt).await
+    }
+
     // ----- histories
 
     pub(crate) fn contents(&self) -> Contents {
@@ -321,6 +349,11 @@ impl Swarm {
         let next = self.in_some_history(None, |history| history.fork_at(&contents, bounds))?;
         let mut state = self.state();
         let ended = std::mem::replace(&mut state.present, next);
+        let lost = ended
+            .writes
+            .iter()
+            .filter(|(_, it)| it.acked.is_none_or(|at| at >= bounds.acked_before));
+        state.unsafe_writes.extend(lost.map(|(write, _)| *write));
         state.past.push(ended);
         state.primary = world.number;
         Ok(())

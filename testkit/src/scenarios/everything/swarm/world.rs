@@ -313,7 +313,9 @@ impl Site for World {
     }
 
     fn disk_unusable(self: &Arc<Self>, process: &Process, what: String) {
-        if self.has(Name::Postgres) && self.is_released() && !process.is_dead() {
+        let causes = ["the connection was", "no response", "has failed over"];
+        let is_outage = self.has(Name::Postgres) && causes.iter().any(|it| what.contains(it));
+        if is_outage && self.is_released() && !process.is_dead() {
             // A start fails while the database is down, and a supervisor repeats it.
             self.log_step(3, || what);
             self.stop(process.node, Stop::Killed);
