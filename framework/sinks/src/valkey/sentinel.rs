@@ -57,13 +57,7 @@ impl Sentinels {
         question.arg(("GET-MASTER-ADDR-BY-NAME", &self.name));
         let found: Option<(String, u16)> = question.query_async(&mut open(sentinel).await?).await?;
         let found = found.ok_or_else(|| self.error("the sentinel monitors no such primary"))?;
-        let mut address = self.primary.addr().clone();
-        if let ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. } =
-            &mut address
-        {
-            (*host, *port) = found;
-        }
-        let mut connection = open(&Client::open(self.primary.clone().set_addr(address))?).await?;
+        let mut connection = self.open_server(found).await?;
         // The sentinel may not know of a failover yet.
         self.replicas(&mut connection).await?;
         Ok(connection)
@@ -77,17 +71,37 @@ impl Sentinels {
         }
     }
 
-    /// Returns whether a sentinel reaches any server besides the one that it takes for the primary.
-    async fn has_candidate(&self, sentinel: &Client) -> RedisResult<bool> {
+    async fn open_server(&self, at: (String, u16)) -> RedisResult<MultiplexedConnection> {
+        let mut address = self.primary.addr().clone();
+        if let ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. } =
+            &mut address
+        {
+            (*host, *port) = at;
+        }
+        open(&Client::open(self.primary.clone().set_addr(address))?).await
+    }
+
+    /// Returns whether a server that a sentinel takes for a running replica is a primary.
+    async fn is_failing_over(&self, sentinel: &Client) -> RedisResult<bool> {
         let mut question = cmd("SENTINEL");
         question.arg(("REPLICAS", &self.name));
         let replicas: Vec<BTreeMap<String, String>> =
             question.query_async(&mut open(sentinel).await?).await?;
-        let is_up = |flags: &String| !flags.contains("s_down") && !flags.contains("disconnected");
-        Ok(replicas.iter().any(|replica| replica.get("flags").is_some_and(is_up)))
+        let address = |replica: &BTreeMap<String, String>| {
+            let flags = replica.get("flags")?;
+            let address = (replica.get("ip")?.clone(), replica.get("port")?.parse().ok()?);
+            (!flags.contains("s_down") && !flags.contains("disconnected")).then_some(address)
+        };
+        for at in Vec::from_iter(replicas.iter().filter_map(address)) {
+            let role: Role = cmd("ROLE").query_async(&mut self.open_server(at).await?).await?;
+            if matches!(role, Role::Primary { .. }) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
-    /// Waits until a replica has this connection's writes, unless no other server is running. One
+    /// Waits until a replica has this connection's writes, unless the primary has no replica. One
     /// is enough, because Sentinel promotes the most advanced of the replicas of equal priority.
     pub(super) async fn replicate(
         &self,
@@ -97,7 +111,7 @@ impl Sentinels {
         // After a failover, the old primary accepts writes for some seconds, and has no replicas.
         let needed = match self.replicas(primary).await? {
             0 => {
-                let asked = self.sentinels.iter().map(|it| Box::pin(self.has_candidate(it)));
+                let asked = self.sentinels.iter().map(|it| Box::pin(self.is_failing_over(it)));
                 usize::from(select_ok(asked.collect::<Vec<_>>()).await?.0)
             }
             _ => 1,
