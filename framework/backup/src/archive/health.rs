@@ -25,6 +25,8 @@ use crate::{
 /// The number of manifests that are checked at a time, each with its objects.
 const CONCURRENCY: usize = 4;
 const KEY_CHECK: Duration = Duration::from_secs(1);
+/// The longest time between two searches for erasure objects that are no longer needed.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Returns the pause after a check, which limits checking to a twentieth of the time.
 fn pause_after(began: Instant) -> Duration {
@@ -64,10 +66,17 @@ impl Session {
             return pending().await;
         }
         let usual = self.context.watch_interval();
+        let wanted = Duration::from_millis(self.context.settings.read_back_interval_ms);
         let mut pause = usual;
+        let mut swept = Instant::now();
         loop {
             sleep(pause).await;
             let began = Instant::now();
+            // A write that timed out may have arrived after the last sweep.
+            if began - swept >= wanted.min(SWEEP_INTERVAL) {
+                swept = began;
+                self.change(|work| work.sweep_erasures = true);
+            }
             let checked = self.check_tip().await;
             // A request that hangs says nothing about the size of the objects.
             pause = if checked.is_ok() {
@@ -156,8 +165,6 @@ impl Session {
                     _ => HEARTBEAT,
                 };
                 sleep(if is_healthy { pause.max(interval) } else { pause }).await;
-                // A write that timed out may have arrived after the last sweep.
-                self.change(|work| work.sweep_erasures = true);
             }
         }
     }

@@ -147,18 +147,36 @@ impl duractor_journal::env::Clock for Paused {
     }
 }
 
-/// Two further busy nodes would add one request each for every manifest.
-#[tokio::test(start_paused = true)]
-async fn archiver_makes_few_requests() {
-    let site = Site::new();
+async fn start_paused(site: &Site, settings: &BackupSection) -> (Node, Backup) {
     let clock = Arc::new(Paused(Env::production().clock.now(), tokio::time::Instant::now()));
     let env = Env { clock, ..tier::inline_env() };
     let node = site.builder("source").env(env).start().await.unwrap();
     let location = Location::new("memory", site.remote(), None, node.env().clone());
+    let backup = Backup::start(&node, location, settings);
+    backup.flush().await.unwrap();
+    (node, backup)
+}
+
+#[tokio::test(start_paused = true)]
+async fn erasures_that_arrive_late_are_removed_soon() {
+    let site = Site::new();
+    let (node, _backup) = start_paused(&site, &BackupSection::default()).await;
+    tokio::time::sleep(Duration::from_secs(300)).await;
+    let current = site.store.objects().keys().find(|it| it.starts_with("erasures/")).cloned();
+    let late = current.unwrap() + "0";
+    site.store.objects().insert(late.clone(), "an erased key".into());
+    tokio::time::sleep(Duration::from_secs(90)).await;
+    assert!(!site.store.objects().contains_key(&late));
+    node.shutdown().await;
+}
+
+/// Two further busy nodes would add one request each for every manifest.
+#[tokio::test(start_paused = true)]
+async fn archiver_makes_few_requests() {
+    let site = Site::new();
     let mut settings = BackupSection::default();
     settings.read_back_interval_ms = 180_000;
-    let backup = Backup::start(&node, location, &settings);
-    backup.flush().await.unwrap();
+    let (node, backup) = start_paused(&site, &settings).await;
     let requests = || std::mem::take(&mut site.link.lock().unwrap().requests);
     let minute = Duration::from_secs(60);
     assert_eq!(backup.status().await.unwrap().read_back, None);
