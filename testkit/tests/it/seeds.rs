@@ -5,7 +5,13 @@
 //! seeds in `planted-bug-medians.txt` that no longer find their bug. The `sim` binary runs any
 //! number of seeds.
 
-use std::{env, fs, io::Write, ops::Range, sync::Mutex};
+use std::{
+    collections::BTreeMap,
+    env, fs,
+    io::Write,
+    ops::Range,
+    sync::{Arc, Mutex, OnceLock},
+};
 
 use duractor_testkit::consistency::{Report, Scenario};
 
@@ -124,7 +130,13 @@ fn search(what: What, bug: &Bug) -> Option<u64> {
 
 /// Runs a seed with a bug, and returns the violation if it counts as a detection.
 fn detect(what: What, bug: &Bug, seed: u64) -> Option<String> {
-    let violation = what.run(seed, Some(bug), false).violation?.to_string();
+    /// The replay of a stored seed and the searches share their runs.
+    static RUNS: Mutex<BTreeMap<String, Arc<OnceLock<Option<String>>>>> =
+        Mutex::new(BTreeMap::new());
+    let key = format!("{} {}:{seed}", bug.name, what.name());
+    let run = RUNS.lock().unwrap().entry(key).or_default().clone();
+    let violation = || Some(what.run(seed, Some(bug), false).violation?.to_string());
+    let violation = run.get_or_init(violation).clone()?;
     // The journal's bugs must violate safety, except for one that only makes a group unavailable.
     let must_violate_safety = what == What::Journal && bug.name != "half-checkpoint";
     let is_liveness = violation.starts_with("V:");
