@@ -108,13 +108,17 @@ pub(crate) struct Peers {
 impl Peers {
     /// Starts listening on the transport. The returned channel yields the shards for which other
     /// nodes expect a replica that this node has not started.
+    ///
+    /// The ids of requests begin at `random`, because a slow peer can still respond to an earlier
+    /// process of this node.
     pub(crate) fn new(
         transport: Arc<dyn Transport>,
+        random: u64,
     ) -> (Arc<Self>, mpsc::UnboundedReceiver<ShardId>) {
         let (wanted, requests) = mpsc::unbounded_channel();
         let peers = Arc::new(Self {
             transport: transport.clone(),
-            next: AtomicU64::new(UNSOLICITED_ID + 1),
+            next: AtomicU64::new(UNSOLICITED_ID + 1 + random / 2),
             state: Mutex::default(),
             wanted,
             early_elections: AtomicBool::new(false),

@@ -101,11 +101,12 @@ impl LogJournal {
     }
 
     async fn assemble(config: LogConfig, env: Env, replication: Replication) -> Opened {
-        runtime::seed(env.entropy.next_u64());
+        let random = env.entropy.next_u64();
+        runtime::seed(random);
         let me = replication.transport.me();
         let (log, requests) = NodeLog::open(config, env).await?;
         let shards = log.shards();
-        let (peers, wanted) = Peers::new(replication.transport.clone());
+        let (peers, wanted) = Peers::new(replication.transport.clone(), random);
         let registry = ReplicaRegistry::new(log.map().clone());
         let proposals = AllProposals::new(log.map().clone());
         let (damaged, reports) = mpsc::unbounded_channel();

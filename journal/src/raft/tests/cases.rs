@@ -141,7 +141,7 @@ struct Leader {
 
 impl Leader {
     async fn new(transport: Arc<dyn Transport>, timeout: Duration) -> Self {
-        let (peers, _wanted) = Peers::new(transport);
+        let (peers, _wanted) = Peers::new(transport, 0);
         let node = storage_suite::open_log().await;
         let network = Network {
             peers,
@@ -266,7 +266,7 @@ async fn leadership_transfer_uses_data_lane() {
     assert!(classes.iter().all(|class| *class == Priority::Data), "{classes:?}");
 
     *lock(&cluster.net.full) = true;
-    let (requester, _wanted) = Peers::new(cluster.net.transport(member(9)));
+    let (requester, _wanted) = Peers::new(cluster.net.transport(member(9)), 0);
     // A transfer between nonexistent members has no effect.
     let transfer = Call::Transfer { from: RaftVote::new(0, 0), to: 0, last: None };
     let response = requester.call(member(1), SHARD, &transfer, Duration::from_secs(10)).await;

@@ -457,7 +457,7 @@ async fn restarted_replica_honors_leader_lease() {
     let again = LogJournal::open_replicated(log_config(), env, replication).await;
     cluster.nodes[index] = again.expect("opens");
 
-    let (requester, _wanted) = Peers::new(cluster.net.transport(member(9)));
+    let (requester, _wanted) = Peers::new(cluster.net.transport(member(9)), 0);
     let vote = RaftVote::new(99, 9);
     let ask = Call::PreVote(openraft::raft::VoteRequest::new(vote, None));
     let mut rejected = 0;
@@ -471,6 +471,33 @@ async fn restarted_replica_honors_leader_lease() {
         sleep(Duration::from_millis(5)).await;
     }
     assert!(rejected > 0, "the replica voted immediately");
+    cluster.end().await;
+}
+
+/// Cause: every process numbered its requests from 1. Consequence: a slow follower's response to a
+/// leader that had since restarted was taken for the response to another request, as a false
+/// acknowledgement or as a conflict that made the engine panic. Fix: the ids begin at random.
+#[tokio::test(start_paused = true)]
+async fn restarted_nodes_do_not_repeat_request_ids() {
+    let mut cluster = Cluster::of_three().await;
+    let ids = |net: &Net| {
+        let headers = net.take_sent().map(|(_, header, _)| header);
+        let requests =
+            headers.filter(|it| matches!(it.kind, wire::Kind::Append | wire::Kind::Call));
+        BTreeSet::from_iter(requests.map(|it| it.id))
+    };
+    cluster.claim().await;
+    for node in &cluster.nodes {
+        node.shutdown().await;
+    }
+    let before = ids(&cluster.net);
+    for (index, number) in (0..3).zip(1..) {
+        cluster.nodes[index] =
+            cluster.open(number, &cluster.disks[index], (100 * number).into()).await;
+    }
+    cluster.claim().await;
+    let after = ids(&cluster.net);
+    assert!(!before.is_empty() && !after.is_empty() && before.is_disjoint(&after));
     cluster.end().await;
 }
 

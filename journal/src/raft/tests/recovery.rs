@@ -276,7 +276,7 @@ async fn lost_vote_is_not_given_again() {
     flip(&nodes.disks[&1], last_frame(&nodes.disks[&1], frame::Kind::Vote).end - 2);
     nodes.start(1).await;
 
-    let (outsider, _wanted) = Peers::new(nodes.net.transport(member(9)));
+    let (outsider, _wanted) = Peers::new(nodes.net.transport(member(9)), 0);
     let is_granted = async || {
         let response = outsider.call(member(1), SHARD, &Call::Vote(request(3)), LONG).await;
         let Ok(Response::Vote(response)) = response else { panic!("{response:?}") };

@@ -153,7 +153,7 @@ impl StoreBuilder<Group, SuiteStore, SuiteMachine, Logs> for Machines {
         let (entries, log) = (logs[0].group(SHARD), logs[1].group(SHARD));
         lock(&self.0).push(log.clone());
         let applier = log.take_over().await;
-        let (peers, _) = Peers::new(Arc::new(NoPeers(member(1))));
+        let (peers, _) = Peers::new(Arc::new(NoPeers(member(1))), 0);
         let machine = Machine::new(log.clone(), applier, Arc::default(), damage_reporter(), peers);
         let machine = SuiteMachine { machine, log, all: self.clone() };
         Ok((logs, SuiteStore(store(&entries), entries), machine))
