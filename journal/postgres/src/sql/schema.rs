@@ -12,6 +12,8 @@ const ADDITIONS: &[(&str, &str)] = &[
     ("splits", include_str!("splits.sql")),
     ("restore", include_str!("restores.sql")),
 ];
+/// Runs only where `timeline` has fallen back to a value that no restore changes.
+const HOSTED: &str = include_str!("hosted.sql");
 /// All versions have the same tables. The version rises only once they have data that older
 /// releases would misread: to 2 with a lineage, and to 3 with encryption, a split or a restore.
 const NEWEST_VERSION: i32 = 3;
@@ -63,6 +65,9 @@ impl Sql {
                     INSERT INTO $s.migrations VALUES (1, now());
                 END IF;
                 {additions}
+                IF $s.timeline() = hashtextextended('$s.cluster'::regclass::oid::text, 0) THEN
+                    EXECUTE $migration${HOSTED}$migration$;
+                END IF;
             END $all$"
         );
         self.query(Use::Read, &all, &[]).await?;

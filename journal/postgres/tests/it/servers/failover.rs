@@ -159,6 +159,30 @@ async fn a_new_timeline_or_a_loaded_dump_begins_a_lineage() {
     }
 }
 
+/// Aurora rejects `pg_current_wal_lsn()`, and a restored copy has the same tables.
+#[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
+async fn a_restore_is_noticed_without_the_wal_functions() {
+    let mut server = PostgresServer::start().await;
+    let limits = "CREATE ROLE shop LOGIN PASSWORD 'a'; CREATE SCHEMA duractor AUTHORIZATION shop;
+        REVOKE EXECUTE ON FUNCTION pg_current_wal_lsn FROM PUBLIC";
+    execute(&server, limits).await;
+    let site = Site::new(format!("postgres://shop:a@{}/postgres?sslmode=disable", server.address));
+    for _ in 0..2 {
+        let node = site.start(1).await;
+        add(&node).await;
+        assert_eq!(node.lineage().number(), 0);
+        stop(&node).await;
+    }
+    // A restart while no node runs looks the same.
+    server.kill();
+    server.run().await;
+    let node = site.start(1).await;
+    assert!(node.lineage().number() > 0);
+    assert_eq!(add(&node).await.len(), 3);
+    stop(&node).await;
+}
+
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn version_2_opens() {
