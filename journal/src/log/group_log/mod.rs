@@ -33,7 +33,7 @@ use super::{
         read_mode::{ReadMiss, ReadMode, cached_first},
     },
     state::{
-        apply::{Machine, Pause, Placed, fetch},
+        apply::{Fetched, Machine, Need, Pause, Placed, fetch},
         group_state::{Group, Replica},
         recovery_flag,
         shared::{LogContext, Task, until_flushed},
@@ -57,8 +57,8 @@ const MAX_INLINE_READ_BYTES: u64 = 64 << 10;
 
 /// Number of entities per chunk of [`GroupLog::deletions`].
 const DELETIONS_PER_CHUNK: usize = 1024;
-/// The delay before an entry that needs tiered events is applied again.
-const TIER_RETRY_DELAY: Duration = Duration::from_millis(500);
+/// How long a shard waits for the tiered events that show whether a request is a repetition.
+const TIER_WAIT: Duration = Duration::from_millis(250);
 
 /// A handle to a group's log. Clones refer to the same log.
 ///
@@ -352,18 +352,30 @@ impl GroupLog {
                 Ok(outcomes) => return Ok(outcomes),
                 Err(Pause::Failed(error)) => return Err(error),
                 Err(Pause::Needs(need)) => {
-                    let files = self.shared.files.clone();
-                    let fetched = self.env().offload(move || fetch(&files, need)).await;
-                    match fetched.unwrap_or(Err(JournalError::Closed)) {
-                        // Only a repeated request needs events. All replicas must decide it alike.
-                        Err(JournalError::Tier { .. }) if !self.shared.is_stopped() => {
-                            tokio::time::sleep(TIER_RETRY_DELAY).await;
-                        }
-                        fetched => self.group.machine().fetched(fetched?),
-                    }
+                    let fetched = self.fetch(need).await?;
+                    self.group.machine().fetched(fetched);
                 }
             }
         }
+    }
+
+    /// Reads what a decision needs. If the tier's store is slow or down, only the repeated request
+    /// fails. The download continues, so the caller's next attempt finds the events in the cache.
+    async fn fetch(&self, need: Need) -> Result<Fetched, JournalError> {
+        let files = self.shared.files.clone();
+        let may_download = matches!(need, Need::Duplicate(..))
+            && files.now().sealed.iter().any(|file| file.objects.is_some());
+        let job = self.env().offload(move || fetch(&files, need));
+        if !may_download {
+            return job.await.unwrap_or(Err(JournalError::Closed));
+        }
+        let cause = match tokio::time::timeout(TIER_WAIT, job).await {
+            Ok(Some(Err(JournalError::Tier { reason }))) => reason,
+            Ok(fetched) => return fetched.unwrap_or(Err(JournalError::Closed)),
+            Err(_) => "the store is slow".to_owned(),
+        };
+        let reason = format!("the request may repeat one that is in tiered history: {cause}");
+        Ok(Fetched::Duplicate(Err(JournalError::OutcomeUnknown { shard: self.shard(), reason })))
     }
 
     fn applied(&self, upto: LogId, membership: Option<(LogId, Bytes)>) {

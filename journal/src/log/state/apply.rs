@@ -67,7 +67,9 @@ pub(crate) enum Need {
 #[derive(Debug)]
 pub(crate) enum Fetched {
     Head(EntityId, CachedHead),
-    Duplicate(Option<Appended>),
+    /// An error means that the result is unknown. Only the caller's reply depends on it, so replicas
+    /// may differ here.
+    Duplicate(Result<Option<Appended>, JournalError>),
 }
 
 /// The reason that applying an entry was suspended.
@@ -95,7 +97,7 @@ pub(crate) struct Machine {
     pub heads: HeadCache,
     /// The outcomes so far of an entry whose application was suspended.
     partial: Vec<Outcome>,
-    fetched: Option<Option<Appended>>,
+    fetched: Option<Result<Option<Appended>, JournalError>>,
     /// For the atomic append being decided, the head of each valid batch's entity or the error of
     /// each invalid one.
     checked: Vec<Result<CachedHead, JournalError>>,
@@ -443,14 +445,14 @@ impl Machine {
             return Ok(Outcome::Appended(Appended { last_seq: last, position: end }));
         }
         let entity = entity.clone();
-        if actual > expected
-            && let Some(found) = self.find_duplicate(op, &entity, (batch.first_seq, last))?
-        {
-            self.amended.push(Amended { position, deleted_to: None });
-            return Ok(Outcome::Appended(found));
-        }
-        let error = JournalError::WrongExpectedSeq { entity, expected, actual };
-        Ok(self.reject(position, error))
+        let duplicate = match actual > expected {
+            true => self.find_duplicate(op, &entity, (batch.first_seq, last))?,
+            false => Ok(None),
+        };
+        self.amended.push(Amended { position, deleted_to: None });
+        let wrong = JournalError::WrongExpectedSeq { entity, expected, actual };
+        let found = duplicate.and_then(|found| found.ok_or(wrong));
+        Ok(found.map_or_else(Outcome::Rejected, Outcome::Appended))
     }
 
     /// Detects a duplicate batch: one whose request id is already stored in the same sequence
@@ -460,14 +462,14 @@ impl Machine {
         op: &Op,
         entity: &EntityId,
         (from, to): (Seq, Seq),
-    ) -> Result<Option<Appended>, Pause> {
+    ) -> Result<Result<Option<Appended>, JournalError>, Pause> {
         if planted!(DedupForgotten) {
-            return Ok(None);
+            return Ok(Ok(None));
         }
         if let Some(found) = self.fetched.take() {
             return Ok(found);
         }
-        let Some(request) = decode_request(&op.payload) else { return Ok(None) };
+        let Some(request) = decode_request(&op.payload) else { return Ok(Ok(None)) };
         let range = ReplayRange { from, to, max: u64::MAX };
         Err(Pause::Needs(Need::Duplicate(entity.clone(), range, request)))
     }
@@ -630,10 +632,10 @@ pub(crate) fn fetch(files: &Arc<Files>, need: Need) -> Result<Fetched, JournalEr
                 };
                 if let Some(record) = records.iter().find(of_request) {
                     let (last_seq, position) = (record.seq, record.position);
-                    return Ok(Fetched::Duplicate(Some(Appended { last_seq, position })));
+                    return Ok(Fetched::Duplicate(Ok(Some(Appended { last_seq, position }))));
                 }
                 if records.is_empty() || replay.is_done() {
-                    return Ok(Fetched::Duplicate(None));
+                    return Ok(Fetched::Duplicate(Ok(None)));
                 }
             }
         }

@@ -34,6 +34,8 @@ use crate::{
 
 /// How long a program may take to attach the store after it has opened the log.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long after an upload was given up its objects may still arrive.
+const LATE_WRITES: Duration = Duration::from_secs(20);
 /// How many processes are remembered whose claims may not have been removed yet.
 const MAX_PROCESSES: usize = 256;
 /// How many replaced files are kept at most.
@@ -54,7 +56,7 @@ pub(crate) enum Swept {
     All,
     /// This many remain, because a claim from another directory lists them.
     Held(u64),
-    /// Nothing was removed, because a claim has just disappeared and may return.
+    /// Nothing was removed, because a claim that has disappeared may return, or objects may arrive.
     Postponed,
 }
 
@@ -66,16 +68,17 @@ pub(crate) struct Claims {
     env: Env,
     dir: PathBuf,
     leases: Mutex<BTreeMap<u64, Weak<Lease>>>,
-    /// Held while a claim is published.
     record: Mutex<Record>,
-    /// The name of this process's claim, and when it was published.
-    current: Mutex<Option<(String, Instant)>>,
+    /// The number of this process's newest claim that is known to be stored, and when it was.
+    current: Mutex<Option<(u64, Instant)>>,
     /// The id of this process, once it has tried to publish a claim.
     process: OnceLock<u64>,
     /// The processes of other directories that had claims in the last listing.
     others: Mutex<BTreeSet<u64>>,
     /// When objects may be removed. `None` until the claims have been listed.
     sweeps_from: Mutex<Option<Instant>>,
+    /// When no more objects of abandoned uploads can arrive.
+    settled: Mutex<Instant>,
     keep_ms: u64,
     opened: Instant,
 }
@@ -106,6 +109,7 @@ impl Claims {
             process: OnceLock::new(),
             others: Mutex::default(),
             sweeps_from: Mutex::default(),
+            settled: Mutex::new(Instant::now()),
             keep_ms: if config.url.is_empty() { 0 } else { config.keep_ms },
             opened: Instant::now(),
         })
@@ -171,8 +175,17 @@ impl Claims {
         saved.map(drop).map_err(|error| JournalError::write("writing", self.dir.join(FILE), &error))
     }
 
-    fn current(&self) -> Option<String> {
-        lock(&self.current).as_ref().map(|(name, _)| name.clone())
+    fn process(&self) -> u64 {
+        *self.process.get_or_init(|| self.env.entropy.next_u64())
+    }
+
+    /// Returns the name of one of this process's claims.
+    fn name(&self, number: u64) -> String {
+        self.link.dir(&format!("claims/{:016x}-{number}", self.process()))
+    }
+
+    fn current(&self) -> Option<u64> {
+        lock(&self.current).map(|(number, _)| number)
     }
 
     /// Returns whether files can be written to the store and read from it, as far as is known.
@@ -188,9 +201,9 @@ impl Claims {
     /// Checks that the store works and has this process's claim, and renews that if it is due.
     pub(crate) fn probe(&self, has_files: bool) -> Result<(), JournalError> {
         let store = self.link.attached()?;
-        let current = lock(&self.current).clone();
-        let is_recent = current.as_ref().is_some_and(|(_, at)| at.elapsed() < RENEWAL);
-        let is_stored = match current.map_or(Ok(None), |(name, _)| store.get(name)()) {
+        let current = *lock(&self.current);
+        let is_recent = current.is_some_and(|(_, at)| at.elapsed() < RENEWAL);
+        let is_stored = match current.map_or(Ok(None), |(it, _)| store.get(self.name(it))()) {
             Ok(claim) => claim.is_some(),
             Err(TierError::Damaged(_)) => false,
             Err(error) => return Err(self.link.fail(error)),
@@ -208,9 +221,9 @@ impl Claims {
         self.link.usable().map(drop)
     }
 
-    /// Publishes a new claim on the files that have a lease or are kept.
-    pub(super) fn publish(&self, store: &dyn TierStore) -> Result<(), JournalError> {
-        let process = *self.process.get_or_init(|| self.env.entropy.next_u64());
+    /// Records a new claim, and returns its number and its contents.
+    fn next_claim(&self) -> Result<(u64, Vec<u8>), JournalError> {
+        let process = self.process();
         let mut record = lock(&self.record);
         let number = record.claims.pop_if(|it| it.0 == process).map_or(1, |it| it.1 + 1);
         record.claims.push((process, number));
@@ -218,16 +231,29 @@ impl Claims {
         record.claims.drain(..excess);
         record.url.clone_from(&self.url);
         self.save(&record)?;
-        let name = self.link.dir(&format!("claims/{process:016x}-{number}"));
         let salts = self.needed(true).into_iter().chain(record.kept.iter().map(|it| it.0));
-        let salts: Vec<u8> = salts.flat_map(u64::to_le_bytes).collect();
-        let written = store.put(name.clone(), salts.into(), false)();
+        Ok((number, salts.flat_map(u64::to_le_bytes).collect()))
+    }
+
+    /// Publishes a new claim on the files that have a lease or are kept. Of two concurrent claims,
+    /// the later one lists all that both need.
+    pub(super) fn publish(&self, store: &dyn TierStore) -> Result<(), JournalError> {
+        let (number, salts) = self.next_claim()?;
+        let written = store.put(self.name(number), salts.into(), false)();
         written.map_err(|error| self.link.fail_writes(error))?;
         self.link.recover_writes();
-        let replaced = lock(&self.current).replace((name, Instant::now()));
+        let replaced = match &mut *lock(&self.current) {
+            Some((newer, _)) if *newer > number => Some(number),
+            current => current.replace((number, Instant::now())).map(|(older, _)| older),
+        };
         // Nothing waits for this request, because a sweep removes what it leaves.
-        drop(store.delete(Vec::from_iter(replaced.map(|(name, _)| name))));
+        drop(store.delete(Vec::from_iter(replaced.map(|it| self.name(it)))));
         Ok(())
+    }
+
+    /// Postpones the next sweep until the requests of an upload that was given up have ended.
+    pub(super) fn abandon_upload(&self) {
+        *lock(&self.settled) = Instant::now() + LATE_WRITES;
     }
 
     /// Removes this directory's earlier claims, and returns those of others.
@@ -236,8 +262,10 @@ impl Claims {
         let mut claims = store.list(self.link.dir("claims"), true)().map_err(unavailable)?;
         let (old, others): (_, Vec<_>) = {
             let record = lock(&self.record);
-            let current = self.current();
-            claims.retain(|name| Some(name) != current.as_ref());
+            // A claim with a higher number may be about to become the current one.
+            let current = self.current().unwrap_or(0);
+            let is_in_use = |(process, number)| process == self.process() && number >= current;
+            claims.retain(|name| !parse_claim(name).is_some_and(is_in_use));
             claims.into_iter().partition(|name| record.has(name))
         };
         store.delete(old)().map_err(unavailable)?;
@@ -254,7 +282,7 @@ impl Claims {
 
     /// Returns when a sweep can remove objects, or `None` if the claims have not been listed yet.
     pub(crate) fn sweeps_from(&self) -> Option<Instant> {
-        *lock(&self.sweeps_from)
+        lock(&self.sweeps_from).map(|from| from.max(*lock(&self.settled)))
     }
 
     /// Removes the objects that no claim lists.
@@ -266,13 +294,14 @@ impl Claims {
         check_removals: impl FnOnce() -> Result<(), JournalError>,
     ) -> Result<Swept, JournalError> {
         let store = self.link.usable()?;
+        let began = Instant::now();
         // A file is claimed before it has objects, so the claims must be read after this.
         let objects = store.list(self.link.dir("files"), true)().map_err(unavailable)?;
         let mut needed = self.needed(with_readers);
         needed.extend(lock(&self.record).kept.iter().map(|it| it.0));
         check_removals()?;
         let others = self.remove_old_claims()?;
-        if self.sweeps_from() > Some(Instant::now()) {
+        if self.sweeps_from() > Some(began) {
             return Ok(Swept::Postponed);
         }
         let mut claimed = BTreeSet::new();
@@ -301,7 +330,7 @@ impl Claims {
         if !self.needed(true).is_empty() {
             return Ok(false);
         }
-        let current = Vec::from_iter(self.current());
+        let current = Vec::from_iter(self.current().map(|it| self.name(it)));
         self.link.usable()?.delete(current)().map_err(unavailable)?;
         let path = self.dir.join(FILE);
         self.env.disk.remove(&path).map_err(|error| JournalError::io("removing", path, &error))?;

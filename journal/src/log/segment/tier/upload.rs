@@ -36,7 +36,8 @@ struct Stream {
 
 pub(crate) struct Upload {
     lease: Arc<Lease>,
-    is_claimed: bool,
+    /// Whether the file is claimed, and the store has not confirmed all of its objects yet.
+    is_open: bool,
     object_bytes: u64,
     /// The length of a shard's stream from which its batches are copied.
     copy_from: u64,
@@ -52,7 +53,7 @@ impl Upload {
     pub(crate) fn new(lease: Arc<Lease>, shards: u16, file_bytes: u64) -> Self {
         let link = &lease.claims.link;
         Self {
-            is_claimed: false,
+            is_open: false,
             object_bytes: link.object_bytes(file_bytes),
             copy_from: link.cache_bytes / 3 / u64::from(shards.max(1)),
             streams: BTreeMap::new(),
@@ -126,7 +127,7 @@ impl Upload {
     fn send(&mut self, stream: u64, bytes: usize) -> io::Result<()> {
         let claims = self.lease.claims.clone();
         let store = claims.link.usable().map_err(io::Error::other)?;
-        if !std::mem::replace(&mut self.is_claimed, true) {
+        if !std::mem::replace(&mut self.is_open, true) {
             claims.publish(store).map_err(io::Error::other)?;
         }
         let Stream { tail, sent } = self.streams.entry(stream).or_default();
@@ -182,7 +183,16 @@ impl Upload {
             self.send(stream, bytes)?;
         }
         self.wait_until(0)?;
+        self.is_open = false;
         let lengths = self.streams.iter().map(|(stream, it)| (*stream, it.sent)).collect();
         Ok(Streams { object_bytes: self.object_bytes, lengths })
+    }
+}
+
+impl Drop for Upload {
+    fn drop(&mut self) {
+        if self.is_open {
+            self.lease.claims.abandon_upload();
+        }
     }
 }
