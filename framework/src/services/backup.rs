@@ -27,6 +27,15 @@ const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The node's archiver, once it is attached.
 pub(crate) type Archiver = OnceLock<Weak<dyn BackupHooks>>;
 
+/// Set if the node has `backup.url`.
+#[derive(Default)]
+struct Expected(OnceLock<()>);
+
+/// Returns whether the node has an archiver, or ought to have one.
+pub(crate) fn has_backups(shared: &NodeContext) -> bool {
+    shared.state::<Archiver>().get().is_some() || shared.state::<Expected>().0.get().is_some()
+}
+
 #[derive(Default)]
 pub(super) struct BackupService {
     needs_archiver: bool,
@@ -39,6 +48,7 @@ impl Service for BackupService {
 
     fn declare(&self, node: &mut Declarations) {
         node.state(Archiver::new());
+        node.state(Expected::default());
         node.metrics.push(metrics);
         node.split.pinned.push(|shard, map| {
             Ok(Vec::from_iter(sessions_entity(map.initial()).filter(|_| shard == ShardId(0))))
@@ -50,6 +60,7 @@ impl Service for BackupService {
             self.configure(config);
         }
         if self.needs_archiver {
+            node.shared.state::<Expected>().0.get_or_init(|| ());
             spawn(Box::pin(expect_archiver(Arc::downgrade(&node.shared))));
         }
         Box::pin(async { Ok(()) })

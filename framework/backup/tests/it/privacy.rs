@@ -1,6 +1,11 @@
 //! Encrypted backups, and erased entities.
 
-use duractor::encryption::{Keyring, MasterKey};
+use duractor::{
+    ShardId,
+    encryption::{Keyring, MasterKey},
+    site::internal::SiteStream,
+};
+use duractor_journal::{AppendBatch, NewEvent};
 
 use crate::prelude::*;
 
@@ -138,4 +143,49 @@ async fn keys_from_before_the_location_was_emptied_are_removed() {
     node.erase(&id).await.unwrap();
     eventually(async || backup.check_erased(std::slice::from_ref(&id)).await.is_ok()).await;
     assert_eq!(site.count(orphan), 0);
+}
+
+#[tokio::test]
+async fn erasure_waits_for_an_archiver_that_is_missing() {
+    let site = Site::new();
+    let mut config = duractor::config::Config::default();
+    config.backup.url = "file:///backups".into();
+    let node = site.builder("source").storage(&config).start().await.unwrap();
+    note::<KEPT>(&node, "a", "1").await;
+    let id = EntityId::new("kept", "a").unwrap();
+    node.erase(&id).await.unwrap();
+    let status = async || node.erasure_status(&id).await.unwrap().unwrap();
+    eventually(async || format!("{:?}", status().await).contains("no archiver runs")).await;
+    let _backup = site.back_up(&node);
+    eventually(async || status().await.completed.is_some()).await;
+    node.shutdown().await;
+}
+
+/// Cause: the restored register said that the inbox of a former standby was deleted up to an event
+/// that the new inbox had not reached. Consequence: every purge failed. Fix: only deleted events are
+/// purged.
+#[tokio::test]
+async fn erasure_completes_in_a_restored_site_that_becomes_a_standby_again() {
+    let site = Site::new();
+    let node = site.node("source").await;
+    note::<KEPT>(&node, "a", "1").await;
+    node.site_runtime().trim(SiteStream::Inbox, Seq(5), true).await.unwrap();
+    site.back_up(&node).create().await.unwrap();
+    node.shutdown().await;
+
+    let node = site.restored(Target::Latest, "restored").await;
+    let runtime = node.site_runtime();
+    let frame = AppendBatch {
+        entity: runtime.stream(SiteStream::Inbox).unwrap(),
+        epoch: runtime.confirm(ShardId(0)).await.unwrap(),
+        expected_seq: Seq::ZERO,
+        timestamp: Timestamp(1),
+        request: None,
+        events: vec![NewEvent::new("begin", 1, "")],
+    };
+    node.journal().append(frame).await.unwrap();
+    let id = EntityId::new("kept", "a").unwrap();
+    node.erase(&id).await.unwrap();
+    eventually(async || node.erasure_status(&id).await.unwrap().unwrap().completed.is_some()).await;
+    node.shutdown().await;
 }

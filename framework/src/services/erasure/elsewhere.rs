@@ -13,7 +13,10 @@ use super::{
     state::ErasureState,
     wire::{Request, Response},
 };
-use crate::{runtime::node_context::NodeContext, services::backup::Archiver};
+use crate::{
+    runtime::node_context::NodeContext,
+    services::backup::{Archiver, has_backups},
+};
 
 /// The most erasures in one request.
 const MAX_BATCH: usize = 4096;
@@ -55,7 +58,7 @@ async fn check(service: &Erasures, erasures: Vec<(Erasure, String)>) -> Result<(
     let shared = &service.shared;
     let request = Request::EraseBackups { erasures: erasures.iter().map(|it| it.0).collect() };
     let backups = async {
-        if shared.state::<Archiver>().get().is_none() {
+        if !has_backups(shared) {
             return Ok(());
         }
         match ask(shared, ShardId(0), request, BACKUP_TIMEOUT).await {
@@ -74,13 +77,14 @@ async fn check(service: &Erasures, erasures: Vec<(Erasure, String)>) -> Result<(
     backups.map_err(|reason| format!("the backups: {reason}")).and(sites)
 }
 
-/// Succeeds once this cluster's backups lack the entities. Call it on the owner of shard 0.
+/// Succeeds once no backup of this cluster restores the entities. Call it on the owner of shard 0.
 pub(crate) async fn erase_backups(
     shared: &NodeContext,
     erasures: Vec<Erasure>,
 ) -> Result<(), String> {
     match shared.state::<Archiver>().get().map(Weak::upgrade) {
         Some(archiver) => archiver.ok_or("the archiver has stopped")?.erase(erasures).await,
+        None if has_backups(shared) => Err("backup.url is set, but no archiver runs".to_owned()),
         None => Ok(()),
     }
 }

@@ -103,12 +103,17 @@ pub(super) async fn purge(service: &Erasures) -> Result<(), BoxError> {
         let register = service.register(shard).await?;
         let purged = purged(service, shard, register.seq).await;
         erased.extend(register.erased.keys());
-        for (entity, &(to, event)) in &register.trimmed {
-            trimmed.insert(entity.clone(), to);
-            deleted.extend((event > purged).then(|| (entity.clone(), to)));
-        }
+        let trims = register.trimmed.clone();
         reached.extend((register.to_purge > purged).then_some((shard, register.to_purge)));
         drop(register);
+        for (entity, (mut to, event)) in trims {
+            // A restore keeps the register, but a site's streams begin again.
+            if shared.journal.has_replica(map.of(&entity)) {
+                to = to.min(shared.journal.head(&entity).await?.deleted_to);
+            }
+            deleted.extend((event > purged).then(|| (entity.clone(), to)));
+            trimmed.insert(entity, to);
+        }
         if is_vacant(service, shard).await {
             vacant.insert(shard);
         }

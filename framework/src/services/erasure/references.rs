@@ -119,7 +119,8 @@ async fn trim(
     let shard = shared.map.of(id);
     let epoch = service.epoch(shard)?;
     let trimmed = service.register(shard).await?.trimmed_to(id);
-    if shared.journal.head(id).await.map_err(AskError::journal)?.last_seq <= trimmed {
+    let head = shared.journal.head(id).await.map_err(AskError::journal)?;
+    if head.last_seq <= trimmed.min(head.deleted_to) {
         return Ok(());
     }
     let failed = |cause: String| {
