@@ -342,12 +342,10 @@ async fn sample_machine(context: Shared, node: Node) {
 }
 
 async fn notify_when_ready(context: &Context) {
-    if std::env::var_os("NOTIFY_SOCKET").is_some() {
-        while readiness(context).await.is_err() {
-            sleep(Duration::from_millis(100)).await;
-        }
-        notify_systemd(NotifyState::Ready);
+    while readiness(context).await.is_err() {
+        sleep(Duration::from_millis(100)).await;
     }
+    notify_systemd(NotifyState::Ready);
 }
 
 fn notify_systemd(state: NotifyState) {

@@ -61,6 +61,13 @@ impl<S: Subscriber> Layer<S> for Recorder {
     }
 }
 
+/// Forgets the warnings from before the node was ready. It has since joined and reached its peers.
+pub(crate) fn forget_warnings() {
+    if let Some(mut all) = messages() {
+        all.retain(|(level, _), _| *level == Level::ERROR);
+    }
+}
+
 /// Returns the kept messages, errors first, or `None` if the application has no recorder.
 pub(crate) fn recent() -> Option<Vec<LoggedProblem>> {
     let describe = |((level, message), (count, at)): (&(Level, String), &(u64, Instant))| {
@@ -92,5 +99,7 @@ mod tests {
         assert_eq!((all.len(), all[0].error, all[0].count), (MAX_MESSAGES, true, 2));
         assert_eq!(all[0].message, "it failed");
         assert!(all[1..].iter().all(|it| !it.error && it.message.starts_with("problem")));
+        forget_warnings();
+        assert_eq!(recent().unwrap().len(), 1);
     }
 }
