@@ -127,6 +127,12 @@ impl BackupSetup {
         let url = tier.status().url;
         let location =
             Location::open_with(&url, Integrity::ReadBack, node.keyring(), node.env().clone())?;
+        if url.contains("gs://") {
+            tracing::warn!(
+                "cannot check whether the tier's bucket keeps erased events; GCS keeps deleted \
+                 objects for seven days unless you turn off its soft deletion"
+            );
+        }
         let mut store = TierLocation::new(location)?;
         store.repair_bytes_per_s = self.config.backup.bytes_per_s;
         store.attach(node);

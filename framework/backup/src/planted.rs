@@ -31,5 +31,7 @@ duractor_journal::planted_bugs! {
         RepairUnwritten,
         /// Events leave the disk although their objects were not read back.
         TierUnverified,
+        /// Two mirrors can be used only together.
+        MirrorsNeedBoth,
     }
 }

@@ -244,11 +244,10 @@ impl<'a> Chain<'a> {
         if !context.retry(Activity::Archive, attempt).await {
             return Err(BackupError::unavailable("another writer has continued the backups"));
         }
-        if is_first && create().await.unwrap_or(false) {
-            tracing::warn!(
-                location = location.name(),
-                "the backup store ignores conditional writes, so two writers could damage the backups"
-            );
+        if is_first && let Ok(is_replaced) = create().await {
+            let reason = "it ignores conditional writes, so two writers could damage the backups";
+            let unsafe_store = is_replaced.then(|| BackupError::unavailable(reason));
+            context.note(Activity::Probe, unsafe_store.map_or(Ok(()), Err));
         }
         Ok(())
     }

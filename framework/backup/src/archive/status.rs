@@ -66,6 +66,7 @@ pub(super) enum Activity {
     Read,
     Damage,
     Redundancy,
+    Probe,
 }
 
 impl Activity {
@@ -81,12 +82,13 @@ impl Activity {
             Self::Read => "cannot read the backups back",
             Self::Damage => "some backups cannot be restored",
             Self::Redundancy => "redundancy is reduced",
+            Self::Probe => "the store is not safe",
         }
     }
 
     /// Returns whether a failure is a finding about the stored objects, which stops no archiving.
     fn is_finding(self) -> bool {
-        matches!(self, Self::Damage | Self::Redundancy)
+        matches!(self, Self::Damage | Self::Redundancy | Self::Probe)
     }
 }
 
@@ -111,7 +113,7 @@ impl Problems {
         if is_lasting && failure.logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             match error {
                 BackupError::Waiting => tracing::info!("backups have not started: {error}"),
-                _ if activity == Activity::Redundancy => {
+                _ if matches!(activity, Activity::Redundancy | Activity::Probe) => {
                     tracing::warn!(problem = failure.message, "a backup location is not intact");
                 }
                 _ => tracing::error!(problem = failure.message, "backups are failing; will retry"),

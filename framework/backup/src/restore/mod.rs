@@ -82,6 +82,9 @@ pub struct Restored {
     /// The entities that will be quarantined, because the backup has no snapshot for their deleted
     /// events. The source cluster had already lost those snapshots.
     pub unrecoverable: Vec<EntityId>,
+    /// The one of two mirrors that could not be read. If archiving continued in it alone, it has
+    /// later restore points.
+    pub unread_mirror: Option<String>,
 }
 
 impl Location {
@@ -152,12 +155,25 @@ impl Restore {
 
     fn run_to(self, to: Destination) -> BoxFuture<'static, Result<Restored, BackupError>> {
         Box::pin(async move {
+            let unread_mirror = match &self.location.redundant {
+                Some(store) => store.unread_mirror().await,
+                None => None,
+            };
             let (plan, target, unrecoverable) = self.write_to(&to).await?;
             let point = plan.point.time;
             let shards = plan.map.count();
             let lineage = target.finish().await?;
             let Plan { current_until, full, .. } = plan;
-            Ok(Restored { point, current_until, backup: full.name, shards, lineage, unrecoverable })
+            let backup = full.name;
+            Ok(Restored {
+                point,
+                current_until,
+                backup,
+                shards,
+                lineage,
+                unrecoverable,
+                unread_mirror,
+            })
         })
     }
 
@@ -275,23 +291,27 @@ impl Restore {
         restore.location.env = env;
         Box::pin(async move {
             let location = restore.location.clone();
-            let Restored { point, unrecoverable, .. } = match restore.run_to(to).await {
-                Err(BackupError::Empty { location: name }) => {
-                    if location.store.may_be_unmounted()
-                        && location.size(names::HEAD).await?.is_none()
-                    {
-                        return Err(BackupError::Unmarked { location: name }.into());
+            let Restored { point, unrecoverable, unread_mirror, .. } =
+                match restore.run_to(to).await {
+                    Err(BackupError::Empty { location: name }) => {
+                        if location.store.may_be_unmounted()
+                            && location.size(names::HEAD).await?.is_none()
+                        {
+                            return Err(BackupError::Unmarked { location: name }.into());
+                        }
+                        return Ok(false);
                     }
-                    return Ok(false);
-                }
-                restored => restored?,
-            };
+                    restored => restored?,
+                };
             tracing::warn!(
                 point = show(point),
                 unrecoverable = unrecoverable.len(),
                 "restored the backup; deliveries and reminders that ran after this point will run \
                  again"
             );
+            if let Some(mirror) = unread_mirror {
+                tracing::warn!(mirror, "a mirror could not be read, and may have later backups");
+            }
             Ok(true)
         })
     }

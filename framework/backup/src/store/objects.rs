@@ -20,8 +20,22 @@ const STALL: Duration = Duration::from_secs(30);
 
 pub(super) struct Objects {
     pub(super) store: PrefixStore<Box<dyn ObjectStore>>,
-    /// Whether the latest write returned a version. `None` for a provider that always does.
-    pub(super) has_versions: Option<AtomicBool>,
+    /// `None` for a provider that always returns versions.
+    pub(super) versions: Option<Versions>,
+}
+
+/// What the responses have shown about a bucket's versioning.
+#[derive(Default)]
+pub(super) struct Versions {
+    /// Whether the latest write returned a version.
+    are_returned: AtomicBool,
+    /// Whether a read returned one too. R2 has no versions, but returns one for each write.
+    are_kept: AtomicBool,
+}
+
+/// A bucket whose versioning is suspended returns the version `null`.
+fn is_version(version: Option<String>) -> bool {
+    version.is_some_and(|it| it != "null")
 }
 
 /// Describes an error. Of a server's XML response, which can repeat the request's headers, only the
@@ -96,9 +110,16 @@ impl Store for Objects {
         Box::pin(async move {
             let path = name.into();
             let put = step(contents.len(), self.store.put(&path, contents.into()));
-            // A bucket whose versioning is suspended returns the version `null`.
-            let has_version = put.await.map_err(failed)?.version.is_some_and(|it| it != "null");
-            self.has_versions.iter().for_each(|it| it.store(has_version, Relaxed));
+            let is_returned = is_version(put.await.map_err(failed)?.version);
+            if let Some(Versions { are_returned, are_kept }) = &self.versions
+                && are_returned.swap(is_returned, Relaxed) != is_returned
+            {
+                // If the read fails, the next write repeats it.
+                match step(0, self.store.head(&path)).await {
+                    Ok(read) => are_kept.store(is_version(read.version), Relaxed),
+                    Err(_) => are_returned.store(!is_returned, Relaxed),
+                }
+            }
             Ok(())
         })
     }
@@ -142,7 +163,7 @@ impl Store for Objects {
     }
 
     fn retains_versions(&self) -> bool {
-        self.has_versions.as_ref().is_some_and(|it| it.load(Relaxed))
+        self.versions.as_ref().is_some_and(|it| it.are_kept.load(Relaxed))
     }
 }
 

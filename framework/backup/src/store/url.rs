@@ -148,8 +148,8 @@ pub(crate) fn open(
             }));
         }
     };
-    let has_versions = (url.scheme() != "gs").then(Default::default);
-    let objects = Objects { store: PrefixStore::new(store, prefix), has_versions };
+    let versions = (url.scheme() != "gs").then(Default::default);
+    let objects = Objects { store: PrefixStore::new(store, prefix), versions };
     Ok(match url.to_file_path() {
         Ok(root) if url.scheme() == "file" => Arc::new(Directory::new(objects, root, env.clone())),
         _ => Arc::new(objects),

@@ -45,14 +45,23 @@ const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
 /// to a node that has `tier.url`.
 pub struct TierLocation {
     location: Location,
-    /// The log waits for requests on threads that block, so they cannot run on its runtime.
-    runtime: Option<Runtime>,
+    runner: Runner,
     problem: Arc<Mutex<Option<String>>>,
     /// The rate limit for repairing redundant locations. 0 means unlimited.
     pub(crate) repair_bytes_per_s: u64,
     /// Ends with the node, which owns this store.
     owners: Weak<Owners>,
     has_claimed: Arc<AtomicBool>,
+}
+
+/// Where the requests run.
+enum Runner {
+    /// The log waits for requests on threads that block, so they cannot run on its runtime.
+    Threads(Runtime),
+    /// On the current runtime. The function blocks a simulated thread until a future completes.
+    Simulated(fn(BoxFuture<'static, ()>)),
+    /// Within the call.
+    Immediate,
 }
 
 async fn read(
@@ -79,20 +88,26 @@ impl TierLocation {
     pub fn new(location: Location) -> Result<Self, BackupError> {
         let mut builder = Builder::new_multi_thread();
         let runtime = builder.worker_threads(2).thread_name("duractor-tier").enable_all().build();
-        Ok(Self::on(location, Some(runtime.map_err(BackupError::unavailable)?)))
+        Ok(Self::on(location, Runner::Threads(runtime.map_err(BackupError::unavailable)?)))
     }
 
-    fn on(location: Location, runtime: Option<Runtime>) -> Self {
+    fn on(location: Location, runner: Runner) -> Self {
         // Events stay on the disk rather than move to only one of two mirrors.
         let location = location.viewed(Redundant::by_majority).unwrap_or(location);
         let (problem, owners, has_claimed) = Default::default();
-        Self { location, runtime, problem, repair_bytes_per_s: 0, owners, has_claimed }
+        Self { location, runner, problem, repair_bytes_per_s: 0, owners, has_claimed }
     }
 
     /// Uses a simulated store, whose requests must be complete when they are first polled.
     #[doc(hidden)]
     pub fn immediate(store: Arc<dyn Store>, keyring: Option<Keyring>, env: Env) -> Self {
-        Self::on(Location::new("simulated", store, keyring, env), None)
+        Self::on(Location::new("simulated", store, keyring, env), Runner::Immediate)
+    }
+
+    /// Uses a simulated location, for which the log waits by calling `block_on`.
+    #[doc(hidden)]
+    pub fn simulated(location: Location, block_on: fn(BoxFuture<'static, ()>)) -> Self {
+        Self::on(location, Runner::Simulated(block_on))
     }
 
     /// Connects a node's tiered history to this store. In a cluster, the leader also removes the
@@ -133,7 +148,11 @@ impl TierLocation {
                 sleep(REPAIR_INTERVAL).await;
             }
         };
-        Some(self.runtime.as_ref()?.spawn(repairs.boxed()))
+        match &self.runner {
+            Runner::Threads(runtime) => Some(runtime.spawn(repairs.boxed())),
+            Runner::Simulated(_) => Some(spawn(repairs.boxed())),
+            Runner::Immediate => None,
+        }
     }
 
     fn start<T: Send + 'static, F>(&self, request: impl FnOnce(Location) -> F) -> Pending<T>
@@ -143,13 +162,18 @@ impl TierLocation {
         let request = request(self.location.clone());
         let (sender, result) = mpsc::channel();
         let request = async move { drop(sender.send(request.await)) }.boxed();
-        match &self.runtime {
-            Some(runtime) => drop(runtime.spawn(request)),
-            None => request.now_or_never().unwrap_or_default(),
+        let mut simulated = None;
+        match &self.runner {
+            Runner::Threads(runtime) => drop(runtime.spawn(request)),
+            Runner::Simulated(block_on) => simulated = Some((*block_on, spawn(request))),
+            Runner::Immediate => request.now_or_never().unwrap_or_default(),
         }
         // The mutex only makes the receiver `Sync`.
         let result = Mutex::new(result);
         Box::new(move || {
+            if let Some((block_on, task)) = simulated {
+                block_on(task.map(drop).boxed());
+            }
             let result = result.into_inner().ok().and_then(|it| it.recv().ok());
             result.unwrap_or_else(|| Err(unavailable("the request was cancelled")))
         })
@@ -182,7 +206,7 @@ async fn repair(
 
 impl Drop for TierLocation {
     fn drop(&mut self) {
-        if let Some(runtime) = self.runtime.take() {
+        if let Runner::Threads(runtime) = std::mem::replace(&mut self.runner, Runner::Immediate) {
             runtime.shutdown_background();
         }
     }

@@ -56,6 +56,15 @@ async fn emptied_location_gets_a_new_backup() {
 }
 
 #[tokio::test]
+async fn store_without_conditional_writes_is_reported() {
+    let site = Site::new();
+    site.link.lock().unwrap().ignores_conditions = true;
+    let (node, backup) = start(&site).await;
+    wait_for_problem(&backup, "ignores conditional writes").await;
+    node.shutdown().await;
+}
+
+#[tokio::test]
 async fn damage_while_the_node_was_stopped_heals() {
     let heal = async |prefix| {
         let site = Site::new();
@@ -180,7 +189,7 @@ async fn archiver_makes_few_requests() {
     let requests = || std::mem::take(&mut site.link.lock().unwrap().requests);
     let minute = Duration::from_secs(60);
     assert_eq!(backup.status().await.unwrap().read_back, None);
-    for limit in [60, 45, 35] {
+    for limit in [60, 47, 37] {
         requests();
         tokio::time::sleep(minute).await;
         let made = requests();
@@ -196,7 +205,7 @@ async fn archiver_makes_few_requests() {
             tokio::time::sleep(minute / 360).await;
         }
         let made = requests();
-        assert!((120..=230).contains(&made), "{made} requests in a busy minute");
+        assert!((120..=232).contains(&made), "{made} requests in a busy minute");
     }
     node.shutdown().await;
 }

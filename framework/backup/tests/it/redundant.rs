@@ -110,7 +110,8 @@ async fn mirror_is_added_and_backups_continue_in_either_of_two() {
 
     fs::remove_dir_all(site.path("a")).unwrap();
     assert_eq!(mirrors().catalog().await.unwrap().fulls.len(), 1);
-    mirrors().restore(Target::Latest).run(site.path("restored")).await.unwrap();
+    let restored = mirrors().restore(Target::Latest).run(site.path("restored")).await.unwrap();
+    assert!(restored.unread_mirror.unwrap().ends_with("/a"));
     let node = site.node("restored").await;
     assert_eq!(note::<KEPT>(&node, "a", "").await, ["1", "2", "3"]);
     node.shutdown().await;

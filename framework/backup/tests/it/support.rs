@@ -96,6 +96,10 @@ pub(crate) struct Link {
     pub(crate) requests: usize,
     /// The number of further manifests that can be created, if that is limited.
     pub(crate) manifests_left: Option<usize>,
+    /// Whether a conditional write replaces an object.
+    pub(crate) ignores_conditions: bool,
+    /// If set, collects the writes of tiered events, which fail.
+    pub(crate) held: Option<Vec<(String, Bytes)>>,
 }
 
 struct Remote(MemoryStore, Arc<Mutex<Link>>);
@@ -121,6 +125,12 @@ impl Store for Remote {
 
     fn put<'a>(&'a self, name: &'a str, contents: Bytes) -> StoreFuture<'a, ()> {
         self.1.lock().unwrap().puts.push(name.to_owned());
+        if let Some(held) =
+            self.1.lock().unwrap().held.as_mut().filter(|_| name.contains("/files/"))
+        {
+            held.push((name.to_owned(), contents));
+            return Box::pin(async { Err(StoreError("the request timed out".into())) });
+        }
         self.send(|| self.0.put(name, contents))
     }
 
@@ -129,6 +139,9 @@ impl Store for Remote {
             Some(0) => return Box::pin(async { Err(StoreError("no more manifests".into())) }),
             Some(left) => *left -= 1,
             None => {}
+        }
+        if self.1.lock().unwrap().ignores_conditions {
+            self.0.objects().remove(name);
         }
         self.send(|| self.0.create(name, contents))
     }

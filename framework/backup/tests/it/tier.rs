@@ -3,8 +3,9 @@
 use duractor::{config::Config, encryption::Keyring};
 use duractor_backup::{BackupSetup, Location, TierLocation, Unowned};
 use duractor_journal::{
-    JournalError, LogReader, Position,
+    AppendBatch, CommitStatus, JournalError, LogReader, NewEvent, Position, RequestId,
     env::Offload,
+    record::Request,
     tier::{GRACE, TierStatus},
 };
 use futures_util::{StreamExt, future::BoxFuture};
@@ -194,6 +195,61 @@ async fn outage_fails_only_reads_of_tiered_events() {
     site.link.lock().unwrap().is_down = false;
     wait_for(&node, |it| it.problems.is_empty()).await;
     check(&node, 30).await;
+    node.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn repeated_request_does_not_stall_its_shard_in_an_outage() {
+    let site = Site::new();
+    let append = async |node: &Node, expected| {
+        let (journal, entity) = (node.journal(), EntityId::new("raw", "a").unwrap());
+        let epoch = journal.claim(journal.shard_map().get().of(&entity)).await.unwrap();
+        let id = RequestId::new(&format!("request-{expected}")).unwrap();
+        let batch = AppendBatch {
+            entity,
+            epoch,
+            expected_seq: Seq(expected),
+            timestamp: Timestamp(1),
+            request: Some(Request { id, reply: Bytes::new() }),
+            events: vec![NewEvent::new("raw", 1, "payload")],
+        };
+        tokio::time::timeout(Duration::from_secs(1), journal.append(batch)).await.unwrap()
+    };
+    let node = start(&site, "data", &config("file:///tier")).await;
+    let first = append(&node, 0).await.unwrap();
+    node.shutdown().await;
+    let node = start(&site, "data", &config("file:///tier")).await;
+    fill(&node, 30).await;
+    node.shutdown().await;
+
+    site.link.lock().unwrap().is_down = true;
+    let node = start(&site, "data", &config("file:///tier")).await;
+    assert_eq!(append(&node, 0).await.unwrap_err().commit_status(), CommitStatus::Unknown);
+    assert_eq!(append(&node, 1).await.unwrap().last_seq, Seq(2));
+    site.link.lock().unwrap().is_down = false;
+    wait_for(&node, |it| it.problems.is_empty()).await;
+    assert_eq!(append(&node, 0).await.unwrap(), first);
+    node.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn erasure_outlasts_an_upload_that_arrives_late() {
+    let site = Site::new();
+    site.link.lock().unwrap().held = Some(Vec::new());
+    let node = start(&site, "data", &config("file:///tier")).await;
+    for round in 0..300 {
+        note::<KEPT>(&node, "a", &text(round, 0)).await;
+    }
+    tokio::time::sleep(2 * GRACE).await;
+    let late = site.link.lock().unwrap().held.take().unwrap();
+    assert!(!late.is_empty());
+    node.erase(&EntityId::new("kept", "a").unwrap()).await.unwrap();
+    let arrive = async {
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        site.store.objects().extend(late);
+    };
+    tokio::join!(arrive, eventually(async || purge(&node).await.is_ok()));
+    assert!(!stores(&site, &text(0, 0)[100..140]));
     node.shutdown().await;
 }
 

@@ -298,7 +298,11 @@ impl RestoreBackup {
             "lineage": restored.lineage.number(),
             "paused": self.paused,
             "unrecoverable": lost,
+            "unread_mirror": restored.unread_mirror,
         });
+        if let Some(mirror) = &restored.unread_mirror {
+            out.note(format!("warning: {mirror} could not be read, and may have later backups"));
+        }
         out.result(&report, |_| {
             let work = if self.paused { "paused until `duractor work resume`" } else { "running" };
             out.fields([

@@ -134,6 +134,13 @@ impl Redundant {
         self.locations.mark_level(self.roster().await?).await
     }
 
+    /// Returns the one of two mirrors that is lost, unless the other is known to be ahead of it.
+    pub(crate) async fn unread_mirror(&self) -> Option<String> {
+        let roster = self.roster().await.ok()?;
+        let left = roster.survivor().filter(|at| !roster.seats[*at].is_ahead())?;
+        Some(self.locations.names[1 - left].clone())
+    }
+
     /// Marks every location that has no mark, including those that could be unmounted shares.
     pub(crate) async fn init(&self) -> Answer<()> {
         let mut roster = self.locations.seat_all().await;

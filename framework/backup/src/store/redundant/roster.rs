@@ -116,7 +116,7 @@ impl Seat {
         matches!(self, Self::Marked { .. })
     }
 
-    fn is_ahead(&self) -> bool {
+    pub(super) fn is_ahead(&self) -> bool {
         matches!(self, Self::Marked { is_ahead: true, .. })
     }
 }
@@ -256,7 +256,7 @@ impl Locations {
         let usable: Vec<_> = roster.seats.iter().map(Seat::check).collect();
         // The locations that cannot be read may have all that is left of an archive.
         let needed = if roster.archive.is_some() { self.layout.overlap() } else { usable.len() };
-        if successes(&usable) >= needed {
+        if successes(&usable) >= needed + usize::from(planted!(MirrorsNeedBoth) && needed == 1) {
             self.remember(&roster);
             return Ok(roster);
         }
