@@ -36,6 +36,14 @@ impl OpenError {
     }
 }
 
+/// Returns the plaintext of all pages, including free ones, or `None` unless the file is a database
+/// that is encrypted with one of the keys. Tests search it for erased data.
+pub fn decrypt(file: Arc<dyn DiskFile>, keyring: &Keyring) -> Option<Vec<u8>> {
+    let stored = StoreFile::open(file, Some(keyring)).ok().filter(|it| it.master().is_some())?;
+    let mut bytes = vec![0; stored.len().ok()? as usize];
+    stored.read_exact_at(0, &mut bytes).ok().map(|()| bytes)
+}
+
 /// An open database. Dropping it writes nothing, and its transactions must be dropped first.
 pub struct RedbFile {
     /// `None` only while the file is being closed.

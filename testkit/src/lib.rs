@@ -52,7 +52,8 @@ pub use scenarios::{backup, backup::sites, everything, projections};
 #[cfg(any(feature = "tools", not(feature = "no-scenarios")))]
 #[doc(hidden)]
 pub use scenarios::{
-    bank, bootstrap, cluster as nodes, journal as cluster, storage as consistency,
+    bank, bootstrap, cluster as nodes, journal as cluster, planting::unplanted,
+    storage as consistency,
 };
 pub use simulator::{disk, env, network, rng};
 

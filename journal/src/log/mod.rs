@@ -70,6 +70,8 @@ pub(crate) mod write;
 pub(crate) mod file_scrub;
 pub(crate) mod group_log;
 pub(crate) mod node_log;
+#[cfg(feature = "contract")]
+mod plaintext;
 pub(crate) mod purge;
 mod reader;
 pub(crate) mod tiering;
@@ -81,5 +83,8 @@ pub mod probe;
 #[cfg(test)]
 pub(crate) mod tests;
 
+#[cfg(feature = "contract")]
+#[doc(hidden)]
+pub use plaintext::decrypt;
 pub use reader::LogReader;
 pub use state::options::{LogConfig, LogUsage};

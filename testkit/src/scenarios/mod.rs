@@ -24,7 +24,7 @@ mod deployment;
 pub mod everything;
 pub mod journal;
 mod macros;
-mod planting;
+pub(crate) mod planting;
 mod prelude;
 #[cfg(feature = "tools")]
 pub mod projections;

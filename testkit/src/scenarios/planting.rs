@@ -1,5 +1,7 @@
 //! Declares the scenarios' planted bugs, and plants them for the duration of a run.
 
+use std::cell::Cell;
+
 use crate::scenarios::prelude::*;
 
 /// An enum that [`bugs`] has declared.
@@ -17,9 +19,27 @@ pub(super) trait Bug: Copy {
     }
 }
 
+thread_local! {
+    /// During [`unplanted`], whether a bug has been left out.
+    static LEFT_OUT: Cell<Option<bool>> = const { Cell::new(None) };
+}
+
+/// Runs a seed with the plan that exposes a bug, but without the bug. Returns `None` if the scenario
+/// itself implements the bug, which then has no such plan.
+pub fn unplanted(run_with_bug: impl FnOnce() -> Report) -> Option<Report> {
+    LEFT_OUT.set(Some(false));
+    let report = run_with_bug();
+    (LEFT_OUT.take() == Some(true)).then_some(report)
+}
+
 /// Runs a closure with a bug planted on this thread.
 pub(super) fn with_bug(bug: Option<impl Bug>, run: impl FnOnce() -> Report) -> Report {
-    let Some(switch) = bug.and_then(Bug::switch) else { return run() };
+    let switch = bug.and_then(Bug::switch);
+    if LEFT_OUT.get().is_some() {
+        LEFT_OUT.set(Some(switch.is_some()));
+        return switch.map(|_| run()).unwrap_or_default();
+    }
+    let Some(switch) = switch else { return run() };
     switch(true);
     let report = run();
     switch(false);

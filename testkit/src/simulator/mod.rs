@@ -15,4 +15,6 @@ pub(crate) mod replaying;
 pub(crate) mod report;
 pub mod rng;
 pub(crate) mod splits;
+#[cfg(feature = "tools")]
+pub(crate) mod threads;
 pub(crate) mod watchdog;

@@ -13,7 +13,10 @@ use std::{
     sync::{Arc, Mutex, OnceLock},
 };
 
-use duractor_testkit::consistency::{Report, Scenario};
+use duractor_testkit::{
+    consistency::{Report, Scenario, Violation},
+    unplanted,
+};
 
 use crate::what::{Bug, What};
 
@@ -103,11 +106,12 @@ fn find_all(what: What, find: fn(What, &Bug) -> Option<u64>) {
 /// Replays a bug's stored seed. Seeds drift as the code changes, so a miss starts a search.
 fn replay_or_search(what: What, bug: &Bug) -> Option<u64> {
     let row = Row::read(what, bug);
-    if detect(what, bug, row.seed).is_some_and(|found| found.contains(required_text(bug))) {
+    if detects(what, bug, row.seed) {
         return Some(row.seed);
     }
     let seed = search(what, bug)?;
-    let line = format!("{:<21} {:<11} {:<6} {seed}", bug.name, what.name(), row.median);
+    let Row { median, expected, .. } = &row;
+    let line = format!("{:<21} {:<11} {median:<6} {seed:<4} {expected}", bug.name, what.name());
     if env::var("SIM_WRITE_SEEDS").is_ok_and(|it| it == "1") {
         row.replace(&line);
     } else {
@@ -123,35 +127,27 @@ fn search(what: What, bug: &Bug) -> Option<u64> {
     // The margin is wide because the median of a few samples is imprecise: `leftover-tail` has a
     // median of 52, but is first detected after 600 seeds.
     let budget = (20 * Row::read(what, bug).median + 50).min(max_seeds(what, bug));
-    let (seed, found) = (0..budget).find_map(|seed| Some((seed, detect(what, bug, seed)?)))?;
-    assert!(found.contains(required_text(bug)), "{}, seed {seed}: {found}", bug.name);
-    Some(seed)
+    (0..budget).find(|seed| detects(what, bug, *seed))
 }
 
-/// Runs a seed with a bug, and returns the violation if it counts as a detection.
-fn detect(what: What, bug: &Bug, seed: u64) -> Option<String> {
+/// Returns whether a seed violates the expected invariant with a bug. Panics if it also fails
+/// without the bug.
+fn detects(what: What, bug: &Bug, seed: u64) -> bool {
     /// The replay of a stored seed and the searches share their runs.
-    static RUNS: Mutex<BTreeMap<String, Arc<OnceLock<Option<String>>>>> =
-        Mutex::new(BTreeMap::new());
-    let key = format!("{} {}:{seed}", bug.name, what.name());
-    let run = RUNS.lock().unwrap().entry(key).or_default().clone();
-    let violation = || Some(what.run(seed, Some(bug), false).violation?.to_string());
-    let violation = run.get_or_init(violation).clone()?;
-    // The journal's bugs must violate safety, except for one that only makes a group unavailable.
-    let must_violate_safety = what == What::Journal && bug.name != "half-checkpoint";
-    let is_liveness = violation.starts_with("V:");
-    if must_violate_safety && is_liveness { None } else { Some(violation) }
-}
-
-/// Returns text that a bug's violation must contain.
-fn required_text(bug: &Bug) -> &'static str {
-    match bug.name {
-        "outbox-blocks-work" => "V: hop",
-        "claims-ignored" | "copy-owns-objects" => "is missing; after copy_with_tier_url",
-        "unowned-ignored" => "is complete, but it is in the tiered object",
-        "old-record-accepted" => "W: both nodes continue alone",
-        _ => "",
-    }
+    static RUNS: Mutex<BTreeMap<String, Arc<OnceLock<bool>>>> = Mutex::new(BTreeMap::new());
+    let key = format!("{} in {}:{seed}", bug.name, what.name());
+    let run = RUNS.lock().unwrap().entry(key.clone()).or_default().clone();
+    *run.get_or_init(|| {
+        let with_bug = || what.run(seed, Some(bug), false);
+        let Some(Violation(found)) = with_bug().violation else { return false };
+        if !Row::read(what, bug).expected.split(" | ").any(|text| found.contains(text)) {
+            println!("{key} causes an unexpected violation: {found}");
+            return false;
+        }
+        let control = unplanted(with_bug).unwrap_or_else(|| what.run(seed, None, false));
+        assert_eq!(control.violation, None, "the plan of {key} fails without the bug");
+        true
+    })
 }
 
 /// Returns the maximum number of seeds for a bug, regardless of its median.
@@ -178,18 +174,22 @@ struct Row {
     line_index: usize,
     median: u64,
     seed: u64,
+    /// The texts of which a violation must contain one, separated by ` | `.
+    expected: String,
 }
 
 impl Row {
     fn read(what: What, bug: &Bug) -> Self {
         let table = TABLE_LOCK.lock().map(|_held| fs::read_to_string(TABLE).unwrap()).unwrap();
         for (line_index, line) in table.lines().enumerate() {
-            if let [name, scenario, median, seed] = line.split_whitespace().collect::<Vec<_>>()[..]
+            if let [name, scenario, median, seed, ref expected @ ..] =
+                line.split_whitespace().collect::<Vec<_>>()[..]
                 && name == bug.name
                 && scenario == what.name()
             {
-                let median = median.parse().unwrap();
-                return Self { line_index, median, seed: seed.parse().unwrap() };
+                assert!(!expected.is_empty(), "{line}");
+                let (median, seed) = (median.parse().unwrap(), seed.parse().unwrap());
+                return Self { line_index, median, seed, expected: expected.join(" ") };
             }
         }
         panic!("{TABLE} lacks {} in {}", bug.name, what.name());

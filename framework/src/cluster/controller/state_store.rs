@@ -123,6 +123,7 @@ impl StateStore {
         match with_timeout(self.journal.append(self.batch(NEVER, vec![nothing]))).await? {
             // These errors arise when the batch is applied, which is after all earlier entries.
             Err(JournalError::WrongExpectedSeq { .. } | JournalError::StaleEpoch { .. }) => {
+                crate::sometimes!(true, "doubtful_cluster_change_settled");
                 self.in_doubt = false;
                 Ok(())
             }

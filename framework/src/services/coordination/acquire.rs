@@ -146,6 +146,7 @@ impl<F: Flavor> PermitHandle<F> {
                     // A renewal sent at this same instant would count as new, so none is sent until
                     // the clock advances.
                     if since == Some(inner.now()) {
+                        crate::sometimes!(true, "renewal_awaited_the_clock");
                         sleep(RETRY_DELAY).await;
                     }
                     since = Some(inner.force(self.shard));
@@ -157,7 +158,13 @@ impl<F: Flavor> PermitHandle<F> {
                 Ok(rejection) => return Err(self.rejection(rejection)),
                 // The queue position is kept, unless the shard has a new owner, which assigns a new
                 // one. This future is dropped when the timeout expires.
-                Err(error) if !no_wait && inner.should_retry(&error) => sleep(RETRY_DELAY).await,
+                Err(error) if !no_wait && inner.should_retry(&error) => {
+                    crate::sometimes!(
+                        matches!(error, AskError::Timeout { .. }),
+                        "acquire_repeated"
+                    );
+                    sleep(RETRY_DELAY).await;
+                }
                 Err(error) => return Err(error.into()),
             }
         }

@@ -35,9 +35,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// gives the same run.
 ///
 /// Exits with status 1 if a violation was found, if a planted bug was not found, if 300 or more
-/// seeds of `everything` left a supported pair of features untested, or if
-/// `--planted all` skipped bugs that this build cannot plant. Exits with status 2 for invalid
-/// flags, such as naming a bug that this build cannot plant.
+/// seeds of `everything` left a supported pair of features untested (in a cluster, from 1,000
+/// seeds), or if `--planted all` skipped bugs that this build cannot plant. Exits with status 2 for
+/// invalid flags, such as naming a bug that this build cannot plant.
 #[derive(Debug, Parser)]
 #[command(version)]
 #[command(

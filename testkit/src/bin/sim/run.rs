@@ -4,6 +4,8 @@ use std::{fs::OpenOptions, io::Write as _, sync::atomic::AtomicU64};
 
 use duractor_testkit::consistency::Violation;
 
+use duractor_testkit::everything::Pair;
+
 use crate::{
     Args,
     marks::Marks,
@@ -304,7 +306,8 @@ impl Run {
             json["marks"] = json!(self.marks);
         }
         if self.has_pairs() {
-            json["pairs"] = pairs::json(&self.sum.counts);
+            json["pairs"] = pairs::json(Pair::counter, &self.sum.counts);
+            json["pairs_in_clusters"] = pairs::json(Pair::cluster_counter, &self.sum.counts);
         }
         if !self.hashes.is_empty() {
             let hashes = self.hashes.iter().map(|(seed, hash)| (seed.to_string(), hex(*hash)));

@@ -72,7 +72,7 @@ pub(crate) fn simulate(
         };
         finish_worlds(&swarm).await;
         run.recorder.add("virtual_ms", run.recorder.elapsed().as_millis() as u64);
-        (run.report(), checked)
+        (run.report(swarm.began_as_cluster()), checked)
     })
 }
 

@@ -53,6 +53,7 @@ impl Name {
 pub struct Pair {
     pub(crate) features: [Name; 2],
     counter: String,
+    cluster_counter: String,
 }
 
 impl Pair {
@@ -64,6 +65,7 @@ impl Pair {
                 Name::optional().filter(move |other| one < *other).map(move |other| Pair {
                     features: [one, other],
                     counter: format!("{}+{}", one.name(), other.name()),
+                    cluster_counter: format!("{}+{} in a cluster", one.name(), other.name()),
                 })
             };
             Name::optional().flat_map(with_later).collect()
@@ -81,6 +83,12 @@ impl Pair {
     #[must_use]
     pub fn counter(&self) -> &str {
         &self.counter
+    }
+
+    /// Like [`counter`](Self::counter), for the seeds that begin with several nodes.
+    #[must_use]
+    pub fn cluster_counter(&self) -> &str {
+        &self.cluster_counter
     }
 
     /// Returns whether Duractor refuses to run both features in one cluster.

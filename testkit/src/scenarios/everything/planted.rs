@@ -2,7 +2,7 @@
 
 use super::{
     names::Name,
-    plan::{Plan, STANDALONE},
+    plan::{Fault, Plan, STANDALONE},
 };
 use crate::scenarios::planting::bugs;
 
@@ -59,6 +59,8 @@ bugs! {
         UnownedIgnored = "unowned-ignored", plants journal_defect::UnownedIgnored;
         /// A node trusts a witness that has gone back to an earlier state.
         OldRecordAccepted = "old-record-accepted", plants node_defect::OldRecordAccepted;
+        /// Two mirrors can be used only together.
+        MirrorsNeedBoth = "mirrors-need-both", plants backup::MirrorsNeedBoth;
     }
     const ALL: &[Self];
 }
@@ -87,12 +89,14 @@ impl Defect {
             Self::TierUnverified => (&[Name::Tier], "snapshots_removed"),
             Self::ClaimsIgnored | Self::CopyOwnsObjects => (&[Name::Tier], "copy_with_tier_url"),
             Self::UnownedIgnored => (&[Name::Tier, Name::Restores, Erasure], "snapshots_removed"),
+            Self::MirrorsNeedBoth => (&[Name::Tier], "mirror_lost"),
             Self::OldRecordAccepted => (&[Name::Witness], "witness_put_back"),
             Self::InheritedEventsMissed => (&[Postgres, Name::Splits, Backups], "location_emptied"),
             Self::StaleTakesOver => (&[Name::Witness], "stale_node_started"),
             Self::OldClaimAccepted => (&[Name::Witness], "old_copy_alone"),
         };
         plan.is_redundant = self == Self::RepairUnwritten;
+        plan.faults.extend((self == Self::TierUnverified).then_some(Fault::StoreError));
         plan.always_replays |= self == Self::StepRepeated;
         // The features that change the machines or the history would hide some bugs.
         plan.features.retain(|name| {

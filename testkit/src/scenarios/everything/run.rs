@@ -54,6 +54,11 @@ impl Run {
         Keyring::new(self.keys.clone(), env).ok()
     }
 
+    /// Returns a keyring for a check, if there are keys.
+    pub(crate) fn tool_keyring(&self) -> Option<Keyring> {
+        self.keyring(&SimEnv::new(0).env())
+    }
+
     /// Draws whether to inject a fault, which the seed must have, and records it if so.
     pub(crate) fn injects(&self, fault: Fault, chance: f64, rng: &mut Rng) -> bool {
         let injects = rng.chance(chance) && self.plan.faults.contains(&fault);
@@ -72,12 +77,15 @@ impl Run {
     }
 
     /// Returns the records, with the pairs of features that acted on one entity.
-    pub(crate) fn report(&self) -> Report {
+    pub(crate) fn report(&self, is_cluster: bool) -> Report {
         let mut report = self.recorder.report();
         let acted = self.acted.lock();
         for pair in Pair::all() {
             if acted.values().any(|names| pair.features.iter().all(|name| names.contains(name))) {
                 report.count(pair.counter());
+                if is_cluster {
+                    report.count(pair.cluster_counter());
+                }
             }
         }
         report

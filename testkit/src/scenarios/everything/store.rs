@@ -1,7 +1,7 @@
 //! An object store that is slow and fails. A failed write may take effect, also much later.
 //!
-//! If the plan has redundant backups, a bucket holds all six locations, and each name ends with `@`
-//! and its location's number.
+//! A bucket can hold several redundant locations. Each name then ends with `@` and its location's
+//! number.
 
 use bytes::Bytes;
 use duractor_backup::{
@@ -37,6 +37,8 @@ struct State {
     rng: Rng,
     latency_ms: u64,
     failure_rate: f64,
+    /// The fraction of writes that are acknowledged, but stored without their first byte.
+    damage_rate: f64,
     down_until: Instant,
     /// Whether this is a shared directory, which looks empty while it is not mounted.
     is_share: bool,
@@ -52,6 +54,7 @@ impl Bucket {
             rng: rng.fork(),
             latency_ms: 2,
             failure_rate: 0.0,
+            damage_rate: 0.0,
             down_until,
             is_share: false,
             disconnected: Vec::new(),
@@ -74,6 +77,10 @@ impl Bucket {
         state.down_until = Instant::now();
     }
 
+    pub(crate) fn damage_writes(&self, rate: f64) {
+        self.state.lock().damage_rate = rate;
+    }
+
     pub(crate) fn fail_for(&self, time: Duration) {
         self.state.lock().down_until = Instant::now() + time;
     }
@@ -94,12 +101,12 @@ impl Bucket {
 
     /// Returns a location for a tool, which has the operator's keys.
     pub(crate) fn for_tool(self: &Arc<Self>, env: Env) -> Location {
-        self.location(None, self.run.keyring(&env), env)
+        self.location(None, self.backup_layout(), self.run.keyring(&env), env)
     }
 
     /// Returns a location for a node. It sends no more requests once the process has ended.
     pub(crate) fn for_node(self: &Arc<Self>, process: &Arc<Process>, node: &Node) -> Location {
-        self.location(Some(process), node.keyring(), node.env().clone())
+        self.location(Some(process), self.backup_layout(), node.keyring(), node.env().clone())
     }
 
     /// Returns the store for a process, with a single location.
@@ -107,20 +114,26 @@ impl Bucket {
         Arc::new(Client { bucket: self.clone(), process: Some(process), location: None })
     }
 
-    fn location(
+    fn backup_layout(&self) -> Option<(usize, usize)> {
+        self.run.plan.is_redundant.then_some((LOCATIONS, PARITY))
+    }
+
+    /// Returns a single location, or a redundant one with this number of locations and this parity.
+    pub(crate) fn location(
         self: &Arc<Self>,
         process: Option<&Arc<Process>>,
+        layout: Option<(usize, usize)>,
         keyring: Option<Keyring>,
         env: Env,
     ) -> Location {
         let client = |location| -> Arc<dyn Store> {
             Arc::new(Client { bucket: self.clone(), process: process.cloned(), location })
         };
-        if !self.run.plan.is_redundant {
+        let Some((locations, parity)) = layout else {
             return Location::new("simulated", client(None), keyring, env);
-        }
-        let stores = (0..LOCATIONS).map(|it| (format!("location {it}"), client(Some(it))));
-        Location::redundant(stores.collect(), PARITY, keyring, env).expect("the layout is valid")
+        };
+        let stores = (0..locations).map(|it| (format!("location {it}"), client(Some(it))));
+        Location::redundant(stores.collect(), parity, keyring, env).expect("the layout is valid")
     }
 }
 
@@ -206,6 +219,11 @@ impl Store for Client {
     }
 
     fn put<'a>(&'a self, name: &'a str, contents: Bytes) -> StoreFuture<'a, ()> {
+        let is_damaged = {
+            let State { rng, damage_rate, .. } = &mut *self.bucket.state.lock();
+            *damage_rate > 0.0 && rng.chance(*damage_rate)
+        };
+        let contents = contents.slice(usize::from(is_damaged)..);
         self.send(("put", &self.stored(name)), |store, name| {
             async move { store.put(&name, contents).await }.boxed()
         })

@@ -113,14 +113,7 @@ impl Pair {
             command.env("DURACTOR_DISCOVERY_SEEDS", seeds.join(","));
             // The command can then be repeated, although it has `--bootstrap`.
             command.env("DURACTOR_CLUSTER_BOOTSTRAP_EXPECT", "2");
-            // With the defaults, leases keep expiring on a busy machine.
-            command.envs([
-                ("DURACTOR_TIMING_HEARTBEAT_MS", "300"),
-                ("DURACTOR_TIMING_ELECTION_MIN_MS", "900"),
-                ("DURACTOR_TIMING_ELECTION_MAX_MS", "1500"),
-                ("DURACTOR_TIMING_PEER_TIMEOUT_MS", "3000"),
-                ("DURACTOR_CLUSTER_SHARDS", "3"),
-            ]);
+            command.env("DURACTOR_CLUSTER_SHARDS", "3");
             cluster.processes.push(command.spawn().unwrap());
         }
         let load = Arc::<Mutex<Load>>::default();

@@ -20,7 +20,7 @@ fn add_key(run: &Run, rng: &mut Rng) {
 
 /// Fails if a deployment's disks or backups have the plaintext of any diary.
 pub(crate) fn check_concealed(world: &World) -> Checked {
-    match world.find(&entities::secret_of(0)[1..], true) {
+    match world.find(&entities::secret_of(0)[1..], true, None) {
         Some(place) => violated(format!("S: {place} has encrypted data in plaintext")),
         None => Ok(()),
     }

@@ -41,8 +41,10 @@ impl Erasure {
             self.old_keys.lock().insert(diary, keys.clone());
         }
         // This shows that the search can succeed.
-        let is_found = || swarm.primary().find(&entities::secret_of(diary), false).is_some();
-        sometimes!(is_found(), "secrets_found_before_erasure");
+        let keys = run.tool_keyring();
+        let found = swarm.primary().find(&entities::secret_of(diary), false, keys.as_ref());
+        sometimes!(found.is_some(), "secrets_found_before_erasure");
+        sometimes!(found.is_some() && keys.is_some(), "encrypted_secrets_found_before_erasure");
         if is_tenant {
             let tenant = entities::tenant_of(DIARIES);
             let erase = async |node: &Node| node.tenant(tenant.clone()).erase_all().await;
@@ -88,7 +90,8 @@ impl Erasure {
         let old_keys = self.old_keys.lock().remove(&diary).unwrap_or_default();
         for world in swarm.worlds() {
             // Without a key of its own, it stays in objects from which no restore takes it.
-            let place = world.find(&entities::secret_of(diary), swarm.run.plan.entity_keys);
+            let (in_bucket, keys) = (swarm.run.plan.entity_keys, swarm.run.tool_keyring());
+            let place = world.find(&entities::secret_of(diary), in_bucket, keys.as_ref());
             if let Some(place) = place {
                 return Some(format!("it is in {place}"));
             }

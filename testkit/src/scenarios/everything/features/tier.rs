@@ -1,83 +1,28 @@
-//! Tiered history, in a store that fails and sometimes loses a write that it has acknowledged.
+//! Tiered history, in a store or two mirrors that are slow, fail, and sometimes damage a write that
+//! they acknowledge.
 //!
 //! Every replica can read all of its events, and its log fits in the budget. The store has no erased
 //! diary, and none in plaintext if the nodes have keys. No copy of a directory harms its original.
 
-use bytes::Bytes;
 use duractor::cluster::Phase;
-use duractor_backup::{
-    Location, TierLocation,
-    store::{MemoryStore, Store, StoreError, StoreFuture},
-};
+use duractor_backup::{TierLocation, store::MemoryStore};
 use duractor_journal::{
     ReplayRange,
     tier::{TierStatus, TierStore},
 };
-use futures_util::{
-    TryStreamExt,
-    stream::{self, BoxStream},
-};
+use futures_util::TryStreamExt;
 
 use super::super::prelude::*;
+use crate::simulator::threads::block_on;
 
-/// A store that answers at once, because the log waits for it without yielding.
-struct Immediate {
-    objects: MemoryStore,
-    state: Lock<(Rng, f64)>,
-}
-
-impl Immediate {
-    fn fail_at(&self, rate: f64) {
-        self.state.lock().1 = rate;
-    }
-
-    fn fails(&self) -> bool {
-        let (rng, rate) = &mut *self.state.lock();
-        rng.chance(*rate)
-    }
-
-    /// Serves a request, which can fail before or after it takes effect.
-    fn serve<'a, T: Send + 'a>(&'a self, request: StoreFuture<'a, T>) -> StoreFuture<'a, T> {
-        Box::pin(async move {
-            let served = if self.fails() { None } else { Some(request.await?) };
-            served.filter(|_| !self.fails()).ok_or(StoreError("an injected failure".into()))
-        })
-    }
-}
-
-impl Store for Immediate {
-    fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<Bytes>> {
-        self.serve(async move { self.objects.get(name).await }.boxed())
-    }
-
-    fn size<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<u64>> {
-        self.serve(async move { self.objects.size(name).await }.boxed())
-    }
-
-    fn put<'a>(&'a self, name: &'a str, contents: Bytes) -> StoreFuture<'a, ()> {
-        let kept = if self.fails() { contents.slice(1..) } else { contents };
-        self.serve(async move { self.objects.put(name, kept).await }.boxed())
-    }
-
-    fn create<'a>(&'a self, name: &'a str, contents: Bytes) -> StoreFuture<'a, bool> {
-        self.serve(async move { self.objects.create(name, contents).await }.boxed())
-    }
-
-    fn delete(&self, names: Vec<String>) -> StoreFuture<'_, ()> {
-        self.serve(async move { self.objects.delete(names).await }.boxed())
-    }
-
-    fn list(&self, dir: &str, after: &str) -> BoxStream<'static, Result<String, StoreError>> {
-        match self.fails() {
-            true => Box::pin(stream::iter([Err(StoreError("an injected failure".into()))])),
-            false => self.objects.list(dir, after),
-        }
-    }
-}
+/// The bytes before and after an object in a mirror.
+const FRAGMENT: (usize, usize) = (36, 8);
 
 pub(crate) struct Tier {
     run: Arc<Run>,
-    store: Arc<Immediate>,
+    store: Arc<Bucket>,
+    /// The number of locations and the parity, if there are mirrors.
+    mirrors: Option<(usize, usize)>,
 }
 
 fn status(node: &Node) -> Option<TierStatus> {
@@ -86,19 +31,25 @@ fn status(node: &Node) -> Option<TierStatus> {
 
 impl Tier {
     pub(crate) fn new(run: &Arc<Run>, rng: &mut Rng) -> Self {
-        let state = Lock::new((rng.fork(), 0.0));
-        Self { run: run.clone(), store: Arc::new(Immediate { objects: <_>::default(), state }) }
+        let is_mirrored = rng.chance(0.25) || run.plan.first_mistake == Some("mirror_lost");
+        let mirrors = is_mirrored.then_some((2, 1));
+        Self { run: run.clone(), store: Bucket::new(run, rng), mirrors }
     }
 
     /// Returns an object that contains some bytes, either as it is stored or once it is decrypted.
     fn find(&self, bytes: &[u8], decrypts: bool) -> Option<String> {
-        let objects = self.store.objects.clone();
-        let env = SimEnv::new(0).env();
-        let reader =
-            TierLocation::immediate(Arc::new(objects.clone()), self.run.keyring(&env), env);
-        let all = objects.objects().clone();
+        let (one, keyring) = (MemoryStore::default(), self.run.tool_keyring());
+        let reader = TierLocation::immediate(Arc::new(one.clone()), keyring, SimEnv::new(0).env());
+        let open = |name: &str, stored: &bytes::Bytes| {
+            let (before, after) = self.mirrors.map_or((0, 0), |_| FRAGMENT);
+            let object = stored.slice_ref(stored.get(before..stored.len().checked_sub(after)?)?);
+            let name = name.split('@').next()?.to_owned();
+            *one.objects() = BTreeMap::from([(name.clone(), object)]);
+            reader.get(name)().ok()?
+        };
+        let all = self.store.objects().clone();
         let mut all = all.into_iter().map(|(name, stored)| {
-            let read = decrypts.then(|| reader.get(name.clone())().ok()?).flatten();
+            let read = decrypts.then(|| open(&name, &stored)).flatten();
             (name, read.unwrap_or(stored))
         });
         let found = all.find(|(_, all)| all.windows(bytes.len()).any(|it| it == bytes));
@@ -145,11 +96,23 @@ impl Tier {
         read_all(&world).await.map(drop)
     }
 
+    /// Takes one of two mirrors away. Restarted nodes must read all events from the other one.
+    async fn lose_mirror(&self, swarm: &Swarm, mut rng: Rng) -> Checked {
+        let world = swarm.primary();
+        self.store.disconnect(&[rng.index(2)]);
+        world.halt();
+        world.resume().await?;
+        read_all(&world).await?;
+        swarm.write(&[0, 1], &mut rng).await?;
+        self.store.disconnect(&[]);
+        Ok(())
+    }
+
     /// Runs `duractor tier clean`, and waits until the node has no more use for it.
     async fn clean(&self, world: Arc<World>, id: NodeId) -> Checked {
         let clean = async || {
             let (_, node) = world.process(id).ok_or("the node is down")?;
-            let location = Location::new("tier", self.store.clone(), None, node.env().clone());
+            let location = self.store.location(None, self.mirrors, None, node.env().clone());
             location.clean_tier(&node, false).await.map_err(|error| error.to_string())
         };
         let removed = world.eventually("the removal of unowned objects", clean).await?;
@@ -213,9 +176,10 @@ impl Feature for Tier {
         ]);
     }
 
-    fn started(&self, _: &Arc<World>, _: &Arc<Process>, node: &Node) {
-        TierLocation::immediate(self.store.clone(), node.keyring(), node.env().clone())
-            .attach(node);
+    fn started(&self, _: &Arc<World>, process: &Arc<Process>, node: &Node) {
+        let env = node.env().clone();
+        let location = self.store.location(Some(process), self.mirrors, node.keyring(), env);
+        TierLocation::simulated(location, block_on).attach(node);
     }
 
     fn work<'a>(&'a self, swarm: &'a Swarm, mut rng: Rng) -> Step<'a> {
@@ -223,23 +187,25 @@ impl Feature for Tier {
             let run = &self.run;
             let fails = run.plan.faults.contains(&Fault::StoreError);
             let usual = if fails { [0.0, 0.002, 0.02][rng.index(3)] } else { 0.0 };
+            let latency_ms = [2, 10, 60][rng.index(3)];
+            let behave = |latency_ms, rate| {
+                self.store.behave(latency_ms, rate);
+                self.store.damage_writes(rate);
+            };
             let mut number = 0;
             while swarm.step().await {
-                let is_down = swarm.has_faults() && run.injects(Fault::StoreOutage, 0.02, &mut rng);
-                self.store.fail_at(if is_down {
-                    1.0
-                } else if swarm.has_faults() {
-                    usual
-                } else {
-                    0.0
-                });
+                match swarm.has_faults() {
+                    true if run.injects(Fault::StoreOutage, 0.02, &mut rng) => behave(2, 1.0),
+                    true => behave(latency_ms, usual),
+                    false => behave(2, 0.0),
+                }
                 // Only sealed files move, so fill the segments.
                 for _ in 0..if swarm.has_faults() { run.plan.segment_bytes / 16_000 } else { 0 } {
                     number += 1;
                     let _ = swarm.primary().ask(async |it| entities::fill(it, number).await).await;
                 }
             }
-            self.store.fail_at(0.0);
+            behave(2, 0.0);
             Ok(())
         })
     }
@@ -251,9 +217,12 @@ impl Feature for Tier {
         })
     }
 
-    fn mistakes<'a>(&'a self, swarm: &'a Swarm, rng: Rng) -> Vec<Mistake<'a>> {
+    fn mistakes<'a>(&'a self, swarm: &'a Swarm, mut rng: Rng) -> Vec<Mistake<'a>> {
         let is_alone = swarm.primary().is_standalone() && !swarm.has(Name::Sites);
-        vec![mistake("copy_with_tier_url", is_alone, self.start_copy(swarm, rng))]
+        vec![
+            mistake("copy_with_tier_url", is_alone, self.start_copy(swarm, rng.fork())),
+            mistake("mirror_lost", self.mirrors.is_some(), self.lose_mirror(swarm, rng)),
+        ]
     }
 
     fn check<'a>(&'a self, swarm: &'a Swarm, _: Rng) -> Step<'a> {
@@ -279,13 +248,8 @@ impl Feature for Tier {
                 for (member, _) in removed {
                     let entry =
                         format!("members/{}/{}-", state.cluster_id.unwrap_or(0), member.to_u64());
-                    let is_gone = async || match self
-                        .store
-                        .objects
-                        .objects()
-                        .keys()
-                        .any(|it| it.starts_with(&entry))
-                    {
+                    let remains = || self.store.objects().keys().any(|it| it.starts_with(&entry));
+                    let is_gone = async || match remains() {
                         true => Err(format!("the objects of {member} remain")),
                         false => Ok(()),
                     };

@@ -229,6 +229,10 @@ impl Swarm {
         world
     }
 
+    pub(crate) fn began_as_cluster(&self) -> bool {
+        self.state().worlds.first().is_some_and(|world| world.layout().nodes > 1)
+    }
+
     /// Returns the deployments that still exist.
     pub(crate) fn worlds(&self) -> Vec<Arc<World>> {
         self.state().worlds.iter().filter(|world| !world.is_finished()).cloned().collect()

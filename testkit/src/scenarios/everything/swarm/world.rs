@@ -12,9 +12,12 @@ use super::{
     super::{entities, errands, names::Name, plan::STANDALONE, run::Run, store::Bucket},
     Feature,
 };
-use crate::scenarios::{
-    deployment::{CALL_TIMEOUT, Deployment},
-    prelude::*,
+use crate::{
+    scenarios::{
+        deployment::{CALL_TIMEOUT, Deployment},
+        prelude::*,
+    },
+    simulator::threads::Threads,
 };
 
 /// What the operator sets up for a deployment. A change applies to the processes that start later.
@@ -247,9 +250,15 @@ impl World {
         checked
     }
 
-    /// Returns a file or an object that contains some bytes. Directories that a node has set aside
-    /// are the operator's to clean.
-    pub(crate) fn find(&self, bytes: &[u8], in_bucket: bool) -> Option<String> {
+    /// Returns a file or an object that contains some bytes, either as it is stored or, with
+    /// `keyring`, once a file is decrypted. Directories that a node has set aside are the operator's
+    /// to clean.
+    pub(crate) fn find(
+        &self,
+        bytes: &[u8],
+        in_bucket: bool,
+        keyring: Option<&Keyring>,
+    ) -> Option<String> {
         let has = |all: &[u8]| {
             // Most blocks lack the first byte, which is quick to see even without optimization.
             let blocks = (0..all.len()).step_by(512);
@@ -261,7 +270,18 @@ impl World {
             let disk = place.sim().disk().clone();
             let paths = disk.files().into_iter().map(|(path, _)| path);
             let mut paths = paths.filter(|path| !path.to_string_lossy().contains("damaged-"));
-            if let Some(path) = paths.find(|path| disk.peek(path).is_some_and(|all| has(&all))) {
+            // Reads from a copy leave no trace, and meet no faults.
+            let copy = keyring.map(|keyring| (disk.fork(0), keyring));
+            let decrypted = |path: &Path| {
+                let (copy, keyring) = copy.as_ref()?;
+                copy.heal();
+                copy.restart();
+                let file = copy.mount().open(path).ok()?;
+                duractor_journal::log::decrypt(path, file.clone(), keyring)
+                    .or_else(|| duractor_snapshot::redb_file::decrypt(file, keyring))
+            };
+            let contents = |path: &Path| decrypted(path).or_else(|| disk.peek(path));
+            if let Some(path) = paths.find(|path| contents(path).is_some_and(|all| has(&all))) {
                 return Some(format!("{path:?} on node {} of world {}", place.id, self.number));
             }
         }
@@ -326,6 +346,14 @@ impl Site for World {
             Some(refusals) => refusals.push(what),
             None => self.violated(format!("{what}, in world {}", self.number)),
         }
+    }
+
+    fn env(&self, sim: &SimEnv) -> Env {
+        let mut env = sim.env();
+        if self.has(Name::Tier) {
+            env.offload = Arc::new(Threads::new(env.offload));
+        }
+        env
     }
 
     fn is_standalone(&self) -> bool {
