@@ -1,5 +1,7 @@
 //! The physical removal of [erased](crate::erasure) data from a journal's files.
 
+use std::time::Duration;
+
 use futures_util::future::BoxFuture;
 
 use crate::{
@@ -27,4 +29,10 @@ pub trait Purger: Send + Sync {
     /// kept, and the call can be repeated.
     fn purge(&self, deleted: Vec<(EntityId, Seq)>)
     -> BoxFuture<'static, Result<u64, JournalError>>;
+
+    /// Returns how long all purges so far have waited without using the node, for example for an
+    /// object store. A node pauses between purges in proportion to the rest of their time.
+    fn waited(&self) -> Duration {
+        Duration::ZERO
+    }
 }

@@ -64,6 +64,10 @@ impl Purger for LogPurger {
     ) -> BoxFuture<'static, Result<u64, JournalError>> {
         Box::pin(self.clone().run(deleted.into()))
     }
+
+    fn waited(&self) -> Duration {
+        self.shared.purge.lock().waited
+    }
 }
 
 impl LogPurger {
@@ -127,10 +131,12 @@ impl LogPurger {
             self.shared.check_open()?;
             match self.obstacle() {
                 Some(error) if unhindered.elapsed() > OBSTACLE_TIMEOUT => return Err(error),
-                Some(_) => {}
-                None => unhindered = Instant::now(),
+                Some(_) => self.shared.purge.idle(POLL_INTERVAL).await,
+                None => {
+                    unhindered = Instant::now();
+                    sleep(POLL_INTERVAL).await;
+                }
             }
-            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }

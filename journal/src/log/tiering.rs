@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::{
     segment::tier::{claims::Swept, link::unavailable},
@@ -120,8 +120,8 @@ impl LogTier {
         let mut swept = Swept::Postponed;
         while swept == Swept::Postponed {
             let from = shared.claims.sweeps_from();
-            sleep_until(from.ok_or_else(|| unavailable("the store has not been listed yet"))?)
-                .await;
+            let from = from.ok_or_else(|| unavailable("the store has not been listed yet"))?;
+            shared.purge.idle(from.saturating_duration_since(Instant::now())).await;
             let tier = self.clone();
             let sweep = move || {
                 tier.0.shared.claims.release_kept(0);

@@ -250,6 +250,8 @@ async fn erasure_outlasts_an_upload_that_arrives_late() {
     };
     tokio::join!(arrive, eventually(async || purge(&node).await.is_ok()));
     assert!(!stores(&site, &text(0, 0)[100..140]));
+    // That wait must not count as work, which would delay the next erasure by three times as much.
+    assert!(node.journal().purger().unwrap().waited() >= Duration::from_secs(10));
     node.shutdown().await;
 }
 

@@ -18,7 +18,7 @@ use crate::support::task::{AbortOnDrop, spawn};
 /// How often the node looks for work, without and with incomplete erasures.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const BUSY_INTERVAL: Duration = Duration::from_millis(250);
-/// The pause after preparing or purging is this many times its duration, which limits each to a
+/// The pause after preparing or purging is this many times its work, which limits each to a
 /// quarter of the time.
 const PAUSE_FACTOR: u32 = 3;
 
@@ -118,12 +118,14 @@ async fn keep_purging(service: &Erasures, wanted: &Notify) {
         if !is_due {
             continue;
         }
-        let began = Instant::now();
+        let waited = || service.shared.journal.purger().map_or(Duration::ZERO, |it| it.waited());
+        let (began, waited_before) = (Instant::now(), waited());
         let error = purge::purge(service).await.err().map(|error| error.to_string());
         if let Some(error) = &error {
             tracing::warn!(error, "failed to purge erased data; will retry");
         }
-        let busy = if error.is_some() { IDLE_INTERVAL } else { began.elapsed() * PAUSE_FACTOR };
+        let worked = began.elapsed().saturating_sub(waited().saturating_sub(waited_before));
+        let busy = if error.is_some() { IDLE_INTERVAL } else { worked * PAUSE_FACTOR };
         service.state().purge_error = error;
         let interval = service.shared.state::<ErasureState>().settings().interval_ms;
         pause(service, busy.max(Duration::from_millis(interval))).await;

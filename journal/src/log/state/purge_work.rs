@@ -4,7 +4,10 @@ use std::{
     collections::BTreeSet,
     path::PathBuf,
     sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
+
+use tokio::time::sleep;
 
 use crate::error::JournalError;
 
@@ -17,6 +20,8 @@ pub(crate) struct PurgeRequests {
     pub rewrite: BTreeSet<PathBuf>,
     /// The error of the last round of maintenance.
     pub failed: Option<JournalError>,
+    /// How long all purges have [waited](crate::Purger::waited).
+    pub waited: Duration,
 }
 
 /// The state that a purge shares with the maintenance worker.
@@ -30,5 +35,11 @@ pub(crate) struct PurgeWork {
 impl PurgeWork {
     pub(crate) fn lock(&self) -> MutexGuard<'_, PurgeRequests> {
         self.requests.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sleeps while the purge causes no work.
+    pub(crate) async fn idle(&self, time: Duration) {
+        sleep(time).await;
+        self.lock().waited += time;
     }
 }
