@@ -11,8 +11,9 @@ use std::collections::BTreeMap;
 use bytes::{Buf, BufMut, Bytes};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::names::LAYOUT;
+
 const MAGIC: &[u8; 8] = b"DURAFRG\n";
-const FORMAT: u8 = 1;
 /// The shard number of a whole copy.
 const WHOLE: u8 = u8::MAX;
 const HEADER_BYTES: usize = 36;
@@ -81,6 +82,12 @@ pub(crate) enum Flaw {
     NewerFormat(u8),
 }
 
+/// Returns a fragment's format. Only the mark of a mirror that is ahead has format 2, so that an
+/// earlier release refuses that mirror instead of marking it again.
+fn format_of(name: &str, body_bytes: usize) -> u8 {
+    if name == LAYOUT && body_bytes > 1 { 2 } else { 1 }
+}
+
 fn checksum(name: &str, bytes: &[u8]) -> [u8; 8] {
     xxh3_64_with_seed(bytes, xxh3_64(name.as_bytes())).to_le_bytes()
 }
@@ -96,7 +103,8 @@ impl Fragment {
         let shard = shard.map_or(WHOLE, |shard| shard as u8);
         let mut stored = Vec::with_capacity(body.len() + OVERHEAD_BYTES);
         stored.extend_from_slice(MAGIC);
-        stored.extend([FORMAT, layout.locations as u8, layout.parity as u8, shard]);
+        let format = format_of(name, body.len());
+        stored.extend([format, layout.locations as u8, layout.parity as u8, shard]);
         for number in [write.version, write.id, write.size] {
             stored.put_u64_le(number);
         }
@@ -115,9 +123,10 @@ impl Fragment {
     /// size, which therefore bounds what [`join`] allocates.
     pub(crate) fn decode(name: &str, stored: &Bytes) -> Result<Self, Flaw> {
         let checked = stored.split_last_chunk().filter(|(rest, sum)| checksum(name, rest) == **sum);
+        let known = format_of(name, stored.len().saturating_sub(OVERHEAD_BYTES));
         let mut rest = match checked.and_then(|(rest, _)| rest.strip_prefix(MAGIC)) {
-            Some([FORMAT, rest @ ..]) if stored.len() >= OVERHEAD_BYTES => rest,
-            Some([format, ..]) if *format > FORMAT => return Err(Flaw::NewerFormat(*format)),
+            Some([format, rest @ ..]) if *format == known && stored.len() >= OVERHEAD_BYTES => rest,
+            Some([format, ..]) if *format > known => return Err(Flaw::NewerFormat(*format)),
             _ => return Err(Flaw::Damaged),
         };
         let layout = Layout { locations: rest.get_u8().into(), parity: rest.get_u8().into() };

@@ -155,6 +155,10 @@ fn fragments_match_golden_bytes() {
     stored.push(Fragment::whole(layout, 0, 3, vec![5].into()).encode(names::LAYOUT));
     let golden = include_str!("../../../tests/golden/fragments-1.txt");
     assert_eq!(stored.iter().map(|it| hex(it) + "\n").collect::<String>(), golden);
+    let ahead = Fragment::whole(Layout { locations: 2, parity: 1 }, 0, 3, vec![1, 1].into());
+    let mark = ahead.encode(names::LAYOUT);
+    assert_eq!(hex(&mark) + "\n", include_str!("../../../tests/golden/fragments-2.txt"));
+    assert_eq!(Fragment::decode(names::LAYOUT, &mark), Ok(ahead));
     for fragment in &stored {
         fragment::fuzz(&fragment[8..fragment.len() - 8]);
     }
@@ -346,7 +350,6 @@ async fn mirror_that_is_behind_does_not_continue_alone() {
     };
     lose(0).await;
     fill(&store).await;
-    // These bytes are in users' stores. The body is the location's place, and 1 for being ahead.
     let mark = archive.stores[1].objects()[names::LAYOUT].clone();
     assert_eq!(Fragment::decode(names::LAYOUT, &mark).unwrap().body, [1, 1][..]);
     lose(1).await;
