@@ -69,9 +69,14 @@ fn in_processes(args: &Args, (program, threads): (&Path, usize), run: &mut Run, 
         let (first, seeds) = (args.seed + done, args.per_process.min(args.seeds - done));
         // No timeout is needed, because the watchdog exits a process whose seed hangs.
         let worker = Worker { what: run.what, first, seeds, threads, longest: Duration::MAX };
+        let known = run.violations.len();
         match worker.run(program, args) {
             Ok(result) => run.merge_worker_output(&result),
             Err(how) => run.violations.push((first, how)),
+        }
+        // The report is hours away in a long run.
+        for (seed, what) in &run.violations[known..] {
+            bar.suspend(|| eprintln!("seed {seed} failed: {what}"));
         }
         done += seeds;
         bar.set_message(run.so_far());
