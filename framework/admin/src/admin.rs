@@ -345,6 +345,7 @@ async fn notify_when_ready(context: &Context) {
     while readiness(context).await.is_err() {
         sleep(Duration::from_millis(100)).await;
     }
+    crate::logged::forget_warnings();
     notify_systemd(NotifyState::Ready);
 }
 

@@ -85,8 +85,6 @@ pub(crate) struct Context {
     pub(crate) stopping: OnceLock<()>,
     /// Whether the application itself is ready.
     pub(crate) application_ready: AtomicBool,
-    /// Whether the node and the application have ever been ready.
-    pub(crate) was_ready: AtomicBool,
     /// The application's warnings about its own setup.
     pub(crate) warnings: Mutex<BTreeSet<String>>,
     /// Set once the node has started.
@@ -113,7 +111,6 @@ impl Context {
             event_streams: Arc::new(Semaphore::new(MAX_EVENT_STREAMS)),
             stopping: OnceLock::new(),
             application_ready: AtomicBool::new(true),
-            was_ready: AtomicBool::new(false),
             warnings: Mutex::default(),
             node: OnceLock::new(),
             backup: OnceLock::new(),

@@ -51,9 +51,6 @@ pub(crate) async fn readiness(context: &Context) -> Result<(), String> {
     if !context.application_ready.load(Relaxed) {
         return Err("the application is not ready".to_owned());
     }
-    if !context.was_ready.swap(true, Relaxed) {
-        crate::logged::forget_warnings();
-    }
     Ok(())
 }
 

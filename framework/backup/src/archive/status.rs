@@ -113,7 +113,10 @@ impl Problems {
         if is_lasting && failure.logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             match error {
                 BackupError::Waiting => tracing::info!("backups have not started: {error}"),
-                _ if matches!(activity, Activity::Redundancy | Activity::Probe) => {
+                _ if activity == Activity::Probe => {
+                    tracing::warn!(problem = failure.message, "the backup store is not safe");
+                }
+                _ if activity == Activity::Redundancy => {
                     tracing::warn!(problem = failure.message, "a backup location is not intact");
                 }
                 _ => tracing::error!(problem = failure.message, "backups are failing; will retry"),

@@ -155,11 +155,11 @@ impl Restore {
 
     fn run_to(self, to: Destination) -> BoxFuture<'static, Result<Restored, BackupError>> {
         Box::pin(async move {
-            let unread_mirror = match &self.location.redundant {
-                Some(store) => store.unread_mirror().await,
-                None => None,
-            };
+            let unread = async || self.location.redundant.as_ref()?.unread_mirror().await;
+            // A mirror can fail or return while the restore reads.
+            let unread_at_first = unread().await;
             let (plan, target, unrecoverable) = self.write_to(&to).await?;
+            let unread_mirror = unread_at_first.or(unread().await);
             let point = plan.point.time;
             let shards = plan.map.count();
             let lineage = target.finish().await?;

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeSet,
-    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -21,16 +21,17 @@ const STALL: Duration = Duration::from_secs(30);
 pub(super) struct Objects {
     pub(super) store: PrefixStore<Box<dyn ObjectStore>>,
     /// `None` for a provider that always returns versions.
-    pub(super) versions: Option<Versions>,
+    pub(super) versions: Option<Mutex<Versions>>,
 }
 
 /// What the responses have shown about a bucket's versioning.
 #[derive(Default)]
 pub(super) struct Versions {
-    /// Whether the latest write returned a version.
-    are_returned: AtomicBool,
-    /// Whether a read returned one too. R2 has no versions, but returns one for each write.
-    are_kept: AtomicBool,
+    /// Whether writes return a version.
+    are_returned: bool,
+    /// Whether a read of such a write returned one too. R2 has no versions, but returns one for
+    /// each write.
+    are_kept: bool,
 }
 
 /// A bucket whose versioning is suspended returns the version `null`.
@@ -83,6 +84,10 @@ async fn step<T>(bytes: usize, step: impl Future<Output = Result<T, Error>>) -> 
 }
 
 impl Objects {
+    fn versions(&self) -> Option<MutexGuard<'_, Versions>> {
+        Some(self.versions.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
     async fn download(&self, name: &str) -> Result<Bytes, Error> {
         let result = step(0, self.store.get(&name.into())).await?;
         let GetResultPayload::Stream(mut chunks) = result.payload else {
@@ -111,14 +116,13 @@ impl Store for Objects {
             let path = name.into();
             let put = step(contents.len(), self.store.put(&path, contents.into()));
             let is_returned = is_version(put.await.map_err(failed)?.version);
-            if let Some(Versions { are_returned, are_kept }) = &self.versions
-                && are_returned.swap(is_returned, Relaxed) != is_returned
+            // If the read fails, the next write repeats it.
+            if self.versions().is_some_and(|it| it.are_returned != is_returned)
+                && let Ok(read) = step(0, self.store.head(&path)).await
+                && let Some(mut versions) = self.versions()
             {
-                // If the read fails, the next write repeats it.
-                match step(0, self.store.head(&path)).await {
-                    Ok(read) => are_kept.store(is_version(read.version), Relaxed),
-                    Err(_) => are_returned.store(!is_returned, Relaxed),
-                }
+                let are_kept = is_returned && is_version(read.version);
+                *versions = Versions { are_returned: is_returned, are_kept };
             }
             Ok(())
         })
@@ -163,7 +167,7 @@ impl Store for Objects {
     }
 
     fn retains_versions(&self) -> bool {
-        self.versions.as_ref().is_some_and(|it| it.are_kept.load(Relaxed))
+        self.versions().is_some_and(|it| it.are_kept)
     }
 }
 

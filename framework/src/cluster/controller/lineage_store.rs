@@ -11,7 +11,7 @@ use crate::{
     cluster::model::{
         event::in_shard_0,
         lineage::{LINEAGE_KIND, Lineage, LineageEvent, LineageState, lineage_entity, next_number},
-        site::{SITE_KIND, SiteRecord},
+        site::{ROLE_PREFIX, SITE_KIND, SiteRecord},
     },
     codec::event::Event,
 };
@@ -30,7 +30,8 @@ pub(crate) async fn read(streams: SystemStreams<'_>) -> Result<LineageState, Jou
 /// Returns the lineage that a change of the primary site has laid over the recorded one, if any. It
 /// can be hours ahead of the clock, and the next recorded lineage must exceed it.
 pub(crate) async fn of_site(journal: &dyn Journal) -> Result<Option<Lineage>, JournalError> {
-    let role = in_shard_0(SITE_KIND, "role@", journal.shard_map().initial()).map_err(unreadable)?;
+    let role =
+        in_shard_0(SITE_KIND, ROLE_PREFIX, journal.shard_map().initial()).map_err(unreadable)?;
     let Some(last) = journal.replay(&role, ReplayRange::ALL).try_concat().await?.pop() else {
         return Ok(None);
     };
@@ -129,7 +130,7 @@ mod tests {
         let lineage = json!({ "number": number, "at": now, "base": 0, "offset": number });
         let record = json!({ "name": "b", "id": 1, "role": "primary", "source": "", "history": [], "lineage": lineage });
         let events = vec![NewEvent::new("role", 1, serde_json::to_vec(&record).unwrap())];
-        let entity = in_shard_0(SITE_KIND, "role@", 1).unwrap();
+        let entity = in_shard_0(SITE_KIND, ROLE_PREFIX, 1).unwrap();
         let batch = AppendBatch {
             entity,
             epoch: Term(1),

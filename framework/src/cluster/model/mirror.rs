@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     event::{in_shard_0, state_entity},
     lineage::LINEAGE_KIND,
-    site::SITE_KIND,
+    site::{ROLE_PREFIX, SITE_KIND},
 };
 
 /// The default of `cluster.state_replicas`.
@@ -21,7 +21,7 @@ pub(crate) const SCHEMAS_KIND: &str = "duractor.schemas";
 /// files refer to them by position. They are read in this order, so that a member with a cluster's
 /// state also has its lineage.
 pub(crate) fn streams(initial_shards: u16) -> Result<Vec<EntityId>, InvalidId> {
-    let others = [(LINEAGE_KIND, ""), (SCHEMAS_KIND, ""), (SITE_KIND, "role@")];
+    let others = [(LINEAGE_KIND, ""), (SCHEMAS_KIND, ""), (SITE_KIND, ROLE_PREFIX)];
     let others = others.map(|(kind, prefix)| in_shard_0(kind, prefix, initial_shards));
     [state_entity(initial_shards)].into_iter().chain(others).collect()
 }

@@ -8,6 +8,8 @@ use super::lineage::{Lineage, MARGIN, next_number};
 
 /// The kind of the streams in which a site stores its role and its progress.
 pub(crate) const SITE_KIND: &str = "duractor.site";
+/// Begins the key of the stream that records the site's role.
+pub(crate) const ROLE_PREFIX: &str = "role@";
 
 /// What a cluster does among its sites.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,7 +10,7 @@ use futures_util::TryStreamExt;
 use tokio::time::sleep;
 
 use crate::{
-    cluster::model::site::{SITE_KIND, SiteRole},
+    cluster::model::site::{ROLE_PREFIX, SITE_KIND, SiteRole},
     entity::error::has_stopped,
     runtime::{
         node_context::{NodeContext, OwnershipMessage},
@@ -39,7 +39,7 @@ impl SiteStream {
     /// Returns the stream's id. Splits pin it, so it never changes.
     pub(crate) fn entity(self, map: &ShardMap) -> Result<EntityId, InvalidId> {
         let prefix = match self {
-            Self::Role => "role@",
+            Self::Role => ROLE_PREFIX,
             Self::Inbox => "inbox@",
             Self::Progress => "progress@",
             Self::Merged => "merged@",

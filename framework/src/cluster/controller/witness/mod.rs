@@ -166,6 +166,12 @@ impl Situation {
     }
 }
 
+/// Describes the problem if a request to the witness has failed.
+fn unusable<T>(result: &Result<T, String>) -> Option<String> {
+    let reason = result.as_ref().err()?;
+    Some(format!("unusable, so a node failure or a broken link would stop writes: {reason}"))
+}
+
 impl Task {
     async fn step(&mut self) {
         let situation = Situation::of(&self.shared);
@@ -257,10 +263,7 @@ impl Task {
     /// Records the outcome of a request to the witness.
     fn note<T>(&mut self, result: Result<T, String>) -> Option<T> {
         self.is_reachable = result.is_ok();
-        let problem = result.as_ref().err().map(|reason| {
-            format!("unusable, so a node failure or a broken link would stop writes: {reason}")
-        });
-        self.shared.problem("the witness", problem);
+        self.shared.problem("the witness", unusable(&result));
         result.ok()
     }
 
@@ -301,9 +304,7 @@ impl Task {
     async fn probe(&mut self) -> bool {
         if self.probed_at.is_none_or(|at| at.elapsed() >= PROBE_INTERVAL) {
             let created = self.client.create(&Version::default()).await;
-            let problem = created.err().map(|reason| {
-                format!("unusable, so a node failure or a broken link would stop writes: {reason}")
-            });
+            let problem = unusable(&created);
             self.probed_at = problem.is_none().then(Instant::now);
             self.shared.problem("writing the witness", problem);
         }
