@@ -74,6 +74,11 @@ impl Location {
                 copied.bytes += bytes.unwrap_or(0);
             }
         }
+        // A node that already uses the target may have erased some of these objects. It removes them
+        // again when it finds the claim of its earlier process, which must not arrive before them.
+        for claim in all.iter().filter(|name| copied.objects > 0 && name.contains("/claims/")) {
+            copy(claim).await?;
+        }
         Ok(copied)
     }
 

@@ -131,7 +131,7 @@ impl LogPurger {
             self.shared.check_open()?;
             match self.obstacle() {
                 Some(error) if unhindered.elapsed() > OBSTACLE_TIMEOUT => return Err(error),
-                Some(_) => self.shared.purge.idle(POLL_INTERVAL).await,
+                Some(_) => self.shared.purge.idle(sleep(POLL_INTERVAL)).await,
                 None => {
                     unhindered = Instant::now();
                     sleep(POLL_INTERVAL).await;

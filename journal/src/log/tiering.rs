@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{
     segment::tier::{claims::Swept, link::unavailable},
@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     error::JournalError,
-    tier::{Tier, TierStatus, TierStore},
+    tier::{RENEWAL, Tier, TierStatus, TierStore},
     wait::until,
 };
 
@@ -57,7 +57,7 @@ impl LogTier {
         let claims = &shared.claims;
         // An earlier process may have left objects.
         let mut is_dirty = true;
-        let mut pause_until = Instant::now();
+        let (mut pause_until, mut listed) = (Instant::now(), Instant::now());
         while !shared.is_stopped() {
             if claims.probe(tiered_bytes(shared).is_some()).is_ok() {
                 shared.work.notify_one();
@@ -73,6 +73,11 @@ impl LogTier {
                         if swept != Some(Swept::Postponed) {
                             pause_until = Instant::now() + MAX_PAUSE.min(100 * began.elapsed());
                         }
+                    }
+                    Some(_) if listed.elapsed() >= RENEWAL => {
+                        listed = began;
+                        // After a failure, the next listing finds the same claims.
+                        let _ = claims.remove_old_claims();
                     }
                     Some(_) => {}
                 }
@@ -121,16 +126,16 @@ impl LogTier {
         while swept == Swept::Postponed {
             let from = shared.claims.sweeps_from();
             let from = from.ok_or_else(|| unavailable("the store has not been listed yet"))?;
-            shared.purge.idle(from.saturating_duration_since(Instant::now())).await;
+            shared.purge.idle(sleep_until(from)).await;
             let tier = self.clone();
             let sweep = move || {
-                tier.0.shared.claims.release_kept(0);
+                tier.0.shared.claims.forget_kept()?;
                 tier.sweep(false)
             };
             swept = shared.env.offload(sweep).await.unwrap_or(Err(JournalError::Closed))?;
         }
         if swept == Swept::All && !planted!(UnownedIgnored) {
-            store.survey().await.map_err(unavailable)?;
+            shared.purge.idle(store.survey()).await.map_err(unavailable)?;
         }
         self.leftovers(Some(swept)).map_or(Ok(()), |it| Err(unavailable(it)))
     }
@@ -141,8 +146,9 @@ impl LogTier {
         let unowned = claims.link.store.get()?.unowned();
         let what = match swept {
             Some(Swept::Held(count)) => format!(
-                "{count} objects that this node no longer needs are kept, because its data \
-                 directory was copied, moved or upgraded, or tier.url was unset"
+                "{count} objects that this node no longer needs are kept for another data \
+                 directory: one from which or to which this one was copied, or this one before a \
+                 move, an upgrade or the removal of tier.url"
             ),
             _ if unowned.is_empty() || planted!(UnownedIgnored) => return None,
             _ => format!(
@@ -173,7 +179,8 @@ impl Tier for LogTier {
         let has_leftovers = leftovers.is_some();
         let failure = link.usable().err().or(swept.err());
         let mut problems = Vec::from_iter(failure.map(|error| error.to_string()));
-        let findings = leftovers.into_iter().chain(store.and_then(|it| it.problem()));
+        let loss = shared.claims.loss().map(|it| format!("some events cannot be read: {it}"));
+        let findings = loss.into_iter().chain(leftovers).chain(store.and_then(|it| it.problem()));
         problems.extend(findings.map(|it| format!("tiered history: {it}")));
         let tier = &shared.config.tier;
         if tier.url.is_empty() && shared.full.rewriting.remaining().is_some() {

@@ -155,6 +155,10 @@ impl Owners {
         list(&*self.store, &format!("{log}/files")).await
     }
 
+    async fn first_file(&self, log: &str) -> Result<Option<String>> {
+        limited(self.store.list(&format!("{log}/files"), "").try_next()).await
+    }
+
     /// Registers this member. While it is the leader, also removes the logs of former members and
     /// looks for unowned ones.
     pub(super) async fn run(&self) {
@@ -240,9 +244,7 @@ impl Owners {
         logs.retain(|it| is_log(it) && (members.contains(it) || !of_peers.contains(it)));
         for log in logs {
             if !members.contains(&log) {
-                let first =
-                    limited(self.store.list(&format!("{log}/files"), "").try_next()).await?;
-                let Some(first) = first else { continue };
+                let Some(first) = self.first_file(&log).await? else { continue };
                 found.logs.insert(log.clone(), first);
             } else if !with_claims {
                 continue;
@@ -264,10 +266,14 @@ impl Owners {
                     running.insert(process_of(claim).to_owned());
                     used.insert(log.clone());
                 }
+                // An operator may have removed it meanwhile.
+                if found.logs.contains_key(log) && self.first_file(log).await?.is_none() {
+                    found.logs.remove(log);
+                }
             }
             watched.retain(|log, claims| match members.contains(log) {
                 true => claims.iter().any(|it| !running.contains(process_of(it))),
-                false => !used.contains(log),
+                false => !used.contains(log) && found.logs.contains_key(log),
             });
         }
         // A member that is down keeps all of its claims.

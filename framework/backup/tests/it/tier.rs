@@ -6,7 +6,7 @@ use duractor_journal::{
     AppendBatch, CommitStatus, JournalError, LogReader, NewEvent, Position, RequestId,
     env::Offload,
     record::Request,
-    tier::{GRACE, TierStatus},
+    tier::{GRACE, RENEWAL, TierStatus},
 };
 use futures_util::{StreamExt, future::BoxFuture};
 
@@ -322,6 +322,7 @@ async fn wrong_location_is_not_taken_for_a_loss() {
     node.journal().start_scrub();
     let damage = || node.journal().scrub_status().unwrap().unrepaired.concat();
     eventually(async || damage().contains("data-2-0 is missing")).await;
+    assert!(status(&node).problems.concat().contains("data-2-0 is missing"));
     node.shutdown().await;
 }
 
@@ -385,6 +386,30 @@ async fn moved_directory_completes_an_erasure_once_the_move_is_confirmed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn erased_events_do_not_return_with_a_copy_of_the_location() {
+    let site = Site::new();
+    let node = start(&site, "data", &config("file:///tier")).await;
+    fill(&node, 30).await;
+    let copied = site.store.objects().clone();
+    tokio::time::sleep(GRACE).await;
+    erase(&node, "7").await.unwrap();
+    node.shutdown().await;
+    let is_gone = async || !stores(&site, &text(0, 7)[100..140]);
+
+    // The copy was made before the erasure.
+    site.store.objects().extend(copied.clone());
+    assert!(!is_gone().await);
+    let node = start(&site, "data", &config("file:///tier")).await;
+    eventually(is_gone).await;
+    // The operator repeats it for another node.
+    site.store.objects().extend(copied);
+    tokio::time::sleep(RENEWAL + 2 * GRACE).await;
+    assert!(is_gone().await);
+    assert_eq!(note::<KEPT>(&node, "8", "").await.len(), 30);
+    node.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn replaced_objects_are_kept_for_a_snapshot_of_the_volume() {
     let site = Site::new();
     let node = start(&site, "data", &config("file:///tier")).await;
@@ -412,7 +437,10 @@ async fn erasure_waits_for_the_logs_that_nobody_owns() {
     let node = start(&site, "restored", &config("file:///tier")).await;
     fill(&node, 30).await;
     // Another deployment that is running answers for its own objects.
+    let waited = || node.journal().purger().unwrap().waited();
+    tokio::time::sleep(2 * GRACE).await;
     erase(&node, "6").await.unwrap();
+    assert!(waited() >= Duration::from_secs(4), "watching its claim is no work");
     assert_eq!(clean(&site, &node, false).await, Unowned::default());
     check(&lost, 30).await;
     lost.shutdown().await;

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::sleep;
+use tokio::time::Instant;
 
 use crate::error::JournalError;
 
@@ -37,9 +37,11 @@ impl PurgeWork {
         self.requests.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sleeps while the purge causes no work.
-    pub(crate) async fn idle(&self, time: Duration) {
-        sleep(time).await;
-        self.lock().waited += time;
+    /// Awaits a step that causes no work on this node.
+    pub(crate) async fn idle<T>(&self, step: impl Future<Output = T>) -> T {
+        let began = Instant::now();
+        let outcome = step.await;
+        self.lock().waited += began.elapsed();
+        outcome
     }
 }

@@ -79,6 +79,8 @@ pub(crate) struct Claims {
     sweeps_from: Mutex<Option<Instant>>,
     /// When no more objects of abandoned uploads can arrive.
     settled: Mutex<Instant>,
+    /// Whether a claim of an earlier process has been removed since the worker last asked.
+    had_earlier: AtomicBool,
     keep_ms: u64,
     opened: Instant,
 }
@@ -110,6 +112,7 @@ impl Claims {
             others: Mutex::default(),
             sweeps_from: Mutex::default(),
             settled: Mutex::new(Instant::now()),
+            had_earlier: false.into(),
             keep_ms: if config.url.is_empty() { 0 } else { config.keep_ms },
             opened: Instant::now(),
         })
@@ -131,13 +134,14 @@ impl Claims {
         needed.map(|lease| lease.salt).collect()
     }
 
-    /// Returns whether a file has gone out of use, or has been kept long enough, since the last call.
+    /// Returns whether objects may have become unused since the last call. Those of an earlier
+    /// process can return with its claim, while an operator copies the location that it used.
     pub(crate) fn take_released(&self) -> bool {
         let has_expired = self.release_kept(self.keep_ms);
         let mut leases = lock(&self.leases);
         let before = leases.len();
         leases.retain(|_, lease| lease.strong_count() > 0);
-        has_expired || leases.len() < before
+        self.had_earlier.swap(false, SeqCst) || has_expired || leases.len() < before
     }
 
     /// Keeps the objects of files that are about to be replaced.
@@ -159,8 +163,15 @@ impl Claims {
         lock(&self.record).kept.iter_mut().for_each(|(_, replaced)| *replaced = 0);
     }
 
+    /// Stops keeping any file, also after a restart, when another location may have its objects.
+    pub(crate) fn forget_kept(&self) -> Result<(), JournalError> {
+        let mut record = lock(&self.record);
+        record.kept.clear();
+        self.save(&record)
+    }
+
     /// Stops keeping the files that were replaced this long ago. Returns whether there were any.
-    pub(crate) fn release_kept(&self, age_ms: u64) -> bool {
+    fn release_kept(&self, age_ms: u64) -> bool {
         let horizon = self.env.clock.now().0.saturating_sub(age_ms);
         let mut record = lock(&self.record);
         let before = record.kept.len();
@@ -186,6 +197,11 @@ impl Claims {
 
     fn current(&self) -> Option<u64> {
         lock(&self.current).map(|(number, _)| number)
+    }
+
+    /// Returns why an object of a file that is still in use could not be read.
+    pub(crate) fn loss(&self) -> Option<String> {
+        self.link.lost().filter(|(salt, _)| self.needed(false).contains(salt)).map(|it| it.1)
     }
 
     /// Returns whether files can be written to the store and read from it, as far as is known.
@@ -260,7 +276,7 @@ impl Claims {
     pub(crate) fn remove_old_claims(&self) -> Result<Vec<String>, JournalError> {
         let store = self.link.usable()?;
         let mut claims = store.list(self.link.dir("claims"), true)().map_err(unavailable)?;
-        let (old, others): (_, Vec<_>) = {
+        let (old, others): (Vec<_>, Vec<_>) = {
             let record = lock(&self.record);
             // A claim with a higher number may be about to become the current one.
             let current = self.current().unwrap_or(0);
@@ -268,6 +284,8 @@ impl Claims {
             claims.retain(|name| !parse_claim(name).is_some_and(is_in_use));
             claims.into_iter().partition(|name| record.has(name))
         };
+        let is_earlier = |name: &String| parse_claim(name).is_some_and(|it| it.0 != self.process());
+        self.had_earlier.fetch_or(old.iter().any(is_earlier), SeqCst);
         store.delete(old)().map_err(unavailable)?;
         // A process that runs publishes its claim again if that has been removed.
         let processes = others.iter().filter_map(|name| Some(parse_claim(name)?.0)).collect();

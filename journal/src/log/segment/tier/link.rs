@@ -33,6 +33,8 @@ pub(crate) struct Link {
     failure: Mutex<Option<JournalError>>,
     /// The same for writes. Reads continue, for example from the one of two mirrors that is left.
     write_failure: Mutex<Option<JournalError>>,
+    /// The object that was last found to be missing or damaged, and why, until it is read again.
+    lost: Mutex<Option<(Key, String)>>,
     pub cache_bytes: u64,
     cache: Mutex<Cache>,
     pub uploaded: AtomicU64,
@@ -55,6 +57,7 @@ impl Link {
             store: OnceLock::new(),
             failure: Mutex::default(),
             write_failure: Mutex::default(),
+            lost: Mutex::default(),
             cache_bytes,
             cache: Mutex::default(),
             uploaded: AtomicU64::new(0),
@@ -161,18 +164,26 @@ impl Link {
     /// Downloads an object. The inner error says why it is lost.
     pub(super) fn download(&self, key: Key) -> Result<Result<Bytes, String>, JournalError> {
         let store = self.readable()?;
-        match store.get(self.name(key))() {
+        let reason = match store.get(self.name(key))() {
             Ok(Some(object)) => {
                 self.downloaded.fetch_add(object.len() as u64, Relaxed);
-                Ok(Ok(object))
+                lock(&self.lost).take_if(|it| it.0 == key);
+                return Ok(Ok(object));
             }
             Ok(None) => {
                 self.check_place(store)?;
-                Ok(Err(format!("the object {} is missing", self.name(key))))
+                format!("the object {} is missing", self.name(key))
             }
-            Err(TierError::Damaged(reason)) => Ok(Err(reason)),
-            Err(error) => Err(self.fail(error)),
-        }
+            Err(TierError::Damaged(reason)) => reason,
+            Err(error) => return Err(self.fail(error)),
+        };
+        *lock(&self.lost) = Some((key, reason.clone()));
+        Ok(Err(reason))
+    }
+
+    /// Returns the salt of a file with a lost object, and the reason.
+    pub(super) fn lost(&self) -> Option<(u64, String)> {
+        lock(&self.lost).clone().map(|((salt, ..), reason)| (salt, reason))
     }
 
     /// Fails if the store has nothing of this log. That suggests a wrong URL or a share that is not
