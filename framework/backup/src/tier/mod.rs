@@ -215,7 +215,8 @@ impl Drop for TierLocation {
 impl TierStore for TierLocation {
     fn put(&self, name: String, contents: Bytes, is_secret: bool) -> Pending<()> {
         let has_claimed = self.has_claimed.clone();
-        self.start(|Location { store, keyring, .. }| async move {
+        self.start(|it| async move {
+            let Location { store, keyring, .. } = it.viewed(Redundant::confirming).unwrap_or(it);
             let object = envelope::seal(&name, &contents, keyring.as_ref().filter(|_| is_secret));
             limited(store.put(&name, object.map_err(unavailable)?)).await?;
             if planted!(TierUnverified)

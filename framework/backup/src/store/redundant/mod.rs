@@ -57,6 +57,8 @@ enum Mode {
     Quorum,
     /// Writes need a quorum even of two mirrors.
     Majority,
+    /// Reads fail unless a quorum has the object intact.
+    Confirming,
     /// Reads change nothing, and so may return a conditional write that has not won yet.
     ReadOnly,
     /// Listing and deleting fail unless they reach every location.
@@ -127,6 +129,17 @@ impl Redundant {
     /// Returns this store with writes that never continue in one of two mirrors.
     pub(crate) fn by_majority(&self) -> Self {
         Self { mode: Mode::Majority, ..self.clone() }
+    }
+
+    /// Returns this store for reading back a write whose source is about to be removed.
+    pub(crate) fn confirming(&self) -> Self {
+        Self { mode: Mode::Confirming, ..self.clone() }
+    }
+
+    /// Returns whether enough locations have a write to read it in this mode.
+    fn is_confirmed(&self, write: Write, slots: &[Answer<Slot>]) -> bool {
+        let holders = slots.iter().filter_map(|slot| fragment_of(slot, write)).count();
+        self.mode != Mode::Confirming || holders >= self.layout().quorum()
     }
 
     /// Records that the locations are equal, after a complete survey has left nothing to repair.
@@ -229,7 +242,7 @@ impl Redundant {
         let requests =
             self.locations.requests(roster, |at, store| read(store, layout, at, name).boxed());
         let is_enough = |slots: &[Answer<Slot>]| match judge(layout, slots) {
-            Verdict::Found(_) => true,
+            Verdict::Found(write) => self.is_confirmed(write, slots),
             Verdict::Unknown => false,
             _ => self.mode == Mode::ReadOnly || successes(slots) >= layout.quorum(),
         };
@@ -336,6 +349,9 @@ impl Store for Redundant {
                 return Ok(None);
             };
             self.note(&roster, name, set_of(&slots, |slot| fragment_of(slot, write).is_none()));
+            if !self.is_confirmed(write, &slots) {
+                return Err(self.locations.explain("too few locations kept the object", &slots));
+            }
             self.contents(write, &slots).await.map(Some)
         })
     }

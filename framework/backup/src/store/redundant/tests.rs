@@ -183,6 +183,18 @@ async fn objects_of_any_size_are_rebuilt() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn read_back_needs_both_mirrors_intact() {
+    let archive = Archive::new(2, 1, 0);
+    let store = archive.client();
+    fill(&store).await;
+    assert_eq!(store.confirming().get(NAMES[0]).await, Ok(Some(contents(1000))));
+    archive.stores[1].objects().insert(NAMES[0].into(), contents(5));
+    let StoreError(reason) = store.confirming().get(NAMES[0]).await.unwrap_err();
+    assert!(reason.starts_with("too few locations kept the object"), "{reason}");
+    assert_eq!(store.get(NAMES[0]).await, Ok(Some(contents(1000))));
+}
+
+#[tokio::test(start_paused = true)]
 async fn any_two_of_six_can_be_down_emptied_or_corrupted() {
     let pairs = (0..6).flat_map(|a| (0..a).map(move |b| [a, b]));
     for (pair, faults) in pairs.flat_map(|pair| (0..9).map(move |it| (pair, [it / 3, it % 3]))) {
