@@ -94,7 +94,13 @@ impl WitnessStore for Witness {
             let name = names::prefix(&dir, version);
             let object = witness.store.get(&name).await?;
             let object = object.ok_or_else(|| format!("{name} has disappeared"))?;
-            Ok(Some((version, envelope::open(&name, &object, None)?)))
+            let contents = envelope::open(&name, &object, None).map_err(|error| match error {
+                BackupError::Damaged { reason, .. } => format!(
+                    "{name} is damaged: {reason}; delete the directory {dir} while both nodes run"
+                ),
+                error => error.to_string(),
+            });
+            Ok(Some((version, contents?)))
         })
     }
 
