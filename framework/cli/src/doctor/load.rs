@@ -54,9 +54,7 @@ pub(super) fn commands(top: Top) -> Vec<Finding> {
         {
             let share = 100.0 * row.failed_per_s / row.per_s;
             warn(
-                format!(
-                    "the {kind} {name} fails {share:.0}% of the time, with the reason {reason}"
-                ),
+                format!("the {kind} {name} fails {share:.0}% of the time ({reason})"),
                 "`duractor top` names the entities",
             );
         }

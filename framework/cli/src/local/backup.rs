@@ -160,7 +160,7 @@ pub(crate) async fn init(out: &Output, url: &str) -> Result {
     let location = Location::open(&url_of(url)?, None, Env::production()).map_err(failure)?;
     location.init().await.map_err(failure)?;
     let report = json!({ "location": location.name() });
-    out.result(&report, |_| out.line(format!("{} is ready for backups.", location.name())));
+    out.result(&report, |_| out.line(format!("{} is ready for use.", location.name())));
     Ok(())
 }
 

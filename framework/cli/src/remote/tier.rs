@@ -37,11 +37,12 @@ impl Remote<'_> {
                 row![log, format!("a log with {}", count(*objects, "object"))]
             });
             let claims = unowned.claims.iter().map(|claim| {
-                row![claim, "a claim from before a member's directory was copied or moved"]
+                row![claim, "the list of objects that a copied, moved or upgraded directory keeps"]
             });
             let header = [if dry_run { "WOULD REMOVE" } else { "REMOVED" }, "WHAT IT IS"];
             let none = format!("Everything in {} has an owner.", unowned.location);
             out.table(header, logs.chain(claims), &none);
+            out.line("The objects of stopped members and of running copies stay.");
         };
         self.change_and_show(Route::api("tier/clean"), request, show).await
     }
