@@ -161,7 +161,9 @@ pub(crate) trait Deployment: Site {
                 self.clusters().map(|cluster| (cluster.me().node, cluster.status().problems));
             format!("{:?}", problems.collect::<BTreeMap<_, _>>())
         };
-        let is_whole = async || self.is_whole().then_some(()).ok_or_else(problems);
+        // A node that is shutting down still has its replicas.
+        let is_steady = || !self.processes().iter().any(|it| it.is_stopping());
+        let is_whole = async || (self.is_whole() && is_steady()).then_some(()).ok_or_else(problems);
         self.eventually("all nodes and replicas", is_whole).await
     }
 
@@ -210,9 +212,14 @@ pub(crate) trait Deployment: Site {
         let links: Vec<_> = others.flat_map(|other| [(node, other), (other, node)]).collect();
         let net = self.machines().net.clone();
         links.iter().for_each(|(from, to)| net.cut(*from, *to));
+        let heals = self.machines().heals.clone();
+        let before = heals.load(Ordering::Relaxed);
         tokio::spawn(async move {
             sleep(Duration::from_millis(ms)).await;
-            links.iter().for_each(|(from, to)| net.restore_link(*from, *to));
+            // Once this partition has been healed, the links may belong to a later one.
+            if heals.load(Ordering::Relaxed) == before {
+                links.iter().for_each(|(from, to)| net.restore_link(*from, *to));
+            }
         });
     }
 

@@ -55,6 +55,8 @@ pub(crate) struct SavedMachines {
 pub(crate) struct Machines {
     pub(crate) net: Arc<SimNetwork>,
     pub(crate) nodes: BTreeMap<NodeId, Machine>,
+    /// How often all faults have been healed.
+    pub(crate) heals: Arc<AtomicU64>,
     boots: AtomicU64,
 }
 
@@ -64,7 +66,7 @@ impl Machines {
         let net = SimNetwork::new(rng.next_u64(), net);
         let mut env = || SimEnv::with_faults(rng.next_u64(), disk.clone());
         let nodes = (1..=nodes).map(|n| (NodeId(n), Machine::new(NodeId(n), env()))).collect();
-        Self { net, nodes, boots: AtomicU64::new(0) }
+        Self { net, nodes, heals: Arc::default(), boots: AtomicU64::new(0) }
     }
 
     /// Restores machines from the state that an earlier run left.
@@ -73,7 +75,7 @@ impl Machines {
         let mut env = |disk| SimEnv::used(rng.next_u64(), disk, left.time);
         let nodes =
             left.disks.iter().map(|(id, disk)| (*id, Machine::new(*id, env(disk)))).collect();
-        Self { net, nodes, boots: AtomicU64::new(0) }
+        Self { net, nodes, heals: Arc::default(), boots: AtomicU64::new(0) }
     }
 
     /// Captures the state of machines that ran for `time`. Their processes must have ended.

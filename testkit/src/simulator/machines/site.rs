@@ -269,6 +269,7 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
     fn clear_faults(&self) {
         self.log_step(70, || "all faults healed".into());
         self.machines().net.heal();
+        self.machines().heals.fetch_add(1, Ordering::Relaxed);
         self.machines().nodes.values().for_each(|place| self.clear_machine_faults(place));
     }
 
@@ -284,6 +285,7 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
     fn heal(self: &Arc<Self>) {
         self.log_step(70, || "all faults healed".into());
         self.machines().net.heal();
+        self.machines().heals.fetch_add(1, Ordering::Relaxed);
         for place in self.machines().nodes.values() {
             self.clear_machine_faults(place);
             self.start(place.id, false);

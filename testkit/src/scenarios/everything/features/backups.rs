@@ -51,7 +51,7 @@ impl Feature for Backups {
             let fails = run.plan.faults.contains(&Fault::StoreError);
             let failure_rate = if fails { [0.0, 0.03, 0.15][rng.index(3)] } else { 0.0 };
             let buckets = || swarm.worlds().into_iter().filter_map(|world| world.bucket());
-            buckets().for_each(|it| it.behave([5, 30, 100][rng.index(3)], failure_rate));
+            let mut had_faults = false;
             let copy = |rng: &mut Rng| {
                 let world = swarm.primary();
                 world.bucket().map(|bucket| Archive::new(swarm, &world, bucket.copy(rng)))
@@ -59,7 +59,15 @@ impl Feature for Backups {
             let mut leader = swarm.primary().leader().map(|process| process.boot);
             let mut steps = 0_u64;
             while swarm.step().await {
-                if !swarm.has_faults() {
+                // An operator who waits for the store keeps the load running after its faults.
+                match (std::mem::replace(&mut had_faults, swarm.has_faults()), had_faults) {
+                    (false, true) => {
+                        buckets().for_each(|it| it.behave([5, 30, 100][rng.index(3)], failure_rate))
+                    }
+                    (true, false) => buckets().for_each(|it| it.behave(2, 0.0)),
+                    _ => {}
+                }
+                if !had_faults {
                     continue;
                 }
                 steps += 1;
@@ -119,6 +127,7 @@ impl Feature for Backups {
 /// Removes all objects, or flips a bit in one, which is often the erasures.
 async fn damage(swarm: &Swarm, removes_all: bool, mut rng: Rng) -> Checked {
     let Some(bucket) = swarm.primary().bucket() else { return Ok(()) };
+    let mut of_full = None;
     if removes_all {
         bucket.objects().clear();
     } else {
@@ -131,6 +140,16 @@ async fn damage(swarm: &Swarm, removes_all: bool, mut rng: Rng) -> Checked {
         contents[at] ^= 1 << rng.below(8);
         objects.insert(name.clone(), contents.into());
         swarm.run.recorder.log_step(82, || format!("byte {at} of {name} is damaged"));
+        of_full = name.starts_with("full/").then(|| name.clone());
+    }
+    // An object of an unfinished full backup matters only once that is complete.
+    let until = Instant::now() + Duration::from_secs(10);
+    while of_full.as_ref().is_some_and(|name| bucket.objects().contains_key(name))
+        && !swarm.run.plan.is_redundant
+        && Instant::now() < until
+        && restoring::verify(&bucket.copy(&mut rng)).await.is_ok()
+    {
+        wait(500).await;
     }
     restoring::until_truthful(swarm, &mut rng).await?;
     restoring::until_healed(swarm, &mut rng).await

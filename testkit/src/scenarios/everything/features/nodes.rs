@@ -128,19 +128,26 @@ async fn fill_disk(swarm: &Swarm, mut rng: Rng) -> Checked {
     let other = world.other_than(full, &mut rng);
     fill(&world, full, other).await;
     wait(STATUS_DELAY_MS).await;
+    // A log that has freed some space can write again, until the next writes fill that too.
+    if !is_full(&world, full) {
+        world.heal();
+    }
     check_claim(swarm, other, &mut rng).await?;
     world.heal();
     world.until_whole().await
+}
+
+fn is_full(world: &World, id: NodeId) -> bool {
+    let shortage = world.process(id).and_then(|(_, node)| node.journal().shortage(ShardId(0)));
+    shortage.is_some_and(|it| it.is_disk_full())
 }
 
 /// Takes a disk's free space away, and writes on another node until the log has noticed.
 pub(super) async fn fill(world: &World, full: NodeId, other: NodeId) {
     let disk = world.place(full).sim().disk().clone();
     disk.set_capacity(Some(disk.used_bytes()));
-    let is_full =
-        |node: &Node| node.journal().shortage(ShardId(0)).is_some_and(|it| it.is_disk_full());
     for number in 0..200 {
-        if world.process(full).is_some_and(|(_, node)| is_full(&node)) {
+        if is_full(world, full) {
             world.count("disks_filled");
             break;
         }
@@ -154,9 +161,9 @@ async fn put_back_replica(swarm: &Swarm, mut rng: Rng) -> Checked {
     let world = swarm.primary();
     let [witness, copied, behind] = [0, 1, 2].map(|n| NodeId(1 + n));
     let copy = world.place(copied).sim().disk().fork(0);
-    // A copy can be recognized only once it is a few seconds old.
-    for _ in 0..8 {
-        swarm.write(&[0], &mut rng).await?;
+    // A copy can be recognized only once the log has changed for a few seconds.
+    for number in 0..8 {
+        world.retry("a write", async |node| entities::fill(node, number).await).await?;
         wait(500).await;
     }
     world.stop(behind, Stop::Crashed);

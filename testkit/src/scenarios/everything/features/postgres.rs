@@ -39,7 +39,10 @@ impl Postgres {
                 database.set_reachable(world.any_node(rng).0, false);
             }
             2 if run.injects(Fault::DatabaseCrash, 1.0, rng) => database.set_running(false),
-            3 if run.injects(Fault::DatabaseFailover, 1.0, rng) => database.promote_standby(),
+            3 if run.injects(Fault::DatabaseFailover, 1.0, rng) => {
+                swarm.state().has_failed_over = true;
+                database.promote_standby();
+            }
             _ => return,
         }
         wait(downtime_ms(rng)).await;

@@ -20,6 +20,8 @@ struct Table {
     /// The entries of each diary, with the shard that delivered them.
     rows: BTreeMap<usize, BTreeMap<Seq, (ShardId, Entry)>>,
     positions: BTreeMap<ShardId, Position>,
+    /// The deployment that has written last.
+    world: usize,
 }
 
 #[derive(Default)]
@@ -37,6 +39,7 @@ struct Outside {
 struct DatabaseSink {
     outside: Arc<Lock<Outside>>,
     site: Option<usize>,
+    world: usize,
     process: Option<Arc<Process>>,
 }
 
@@ -52,6 +55,7 @@ impl DatabaseSink {
         }
         let (outside, key) = (&mut *self.outside.lock(), (self.site, worker.version()));
         let mut table = outside.tables.remove(&key).unwrap_or_default();
+        table.world = self.world;
         let result = change(&mut table, outside);
         outside.tables.insert(key, table);
         result
@@ -283,7 +287,12 @@ impl Feature for ReadModels {
             self.embedded.lock().insert((world.number, process.boot), model);
         }
         let (outside, site) = (self.outside.clone(), world.layout().site);
-        let sink = DatabaseSink { outside, site, process: world.process_of(process.boot) };
+        let sink = DatabaseSink {
+            outside,
+            site,
+            world: world.number,
+            process: world.process_of(process.boot),
+        };
         let query = entities::query::<0>().kind::<entities::Diary<1>>(|added| added.entry);
         let spec = ProjectionSpec::new(NAME, query, sink).version(self.version());
         builder.project(spec.on_failure(FailurePolicy::Park { attempts: 1 }))
@@ -335,12 +344,20 @@ impl Feature for ReadModels {
 
     /// Looks at the primary's tables. A standby runs no projection that could clean its own.
     fn copy_of(&self, swarm: &Swarm, diary: usize, status: &ErasureStatus) -> Option<String> {
-        let (site, outside) = (swarm.primary().layout().site, self.outside.lock());
+        let (primary, newest) = (swarm.primary(), self.version());
+        let (site, outside) = (primary.layout().site, self.outside.lock());
+        // An operator who rebuilds a site drops its retired read models.
+        let is_dropped = |version: u32, table: &Table| {
+            site.is_some() && version < newest && table.world != primary.number
+        };
         let is_admitted = |version: u32| {
             let retired = format!("{NAME} (version {version})");
             status.missed_projections.iter().any(|it| *it == retired || it == NAME)
         };
-        let mut tables = outside.tables.iter().filter(|((of, _), _)| *of == site);
+        let mut tables = outside
+            .tables
+            .iter()
+            .filter(|((of, version), it)| *of == site && !is_dropped(*version, it));
         let ((_, version), _) = tables.find(|((_, version), table)| {
             table.rows.get(&diary).is_some_and(|row| !row.is_empty()) && !is_admitted(*version)
         })?;

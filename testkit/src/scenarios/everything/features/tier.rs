@@ -130,10 +130,9 @@ impl Tier {
 /// Returns whether a node has a sealed file that is not tiered, according to the kind in its header.
 fn has_local_file(world: &World, id: NodeId) -> bool {
     let disk = world.place(id).sim().disk().clone();
-    let mut sealed = disk
-        .files()
-        .into_iter()
-        .filter(|(path, _)| path.extension().is_some_and(|it| it == "sealed"));
+    let mut sealed = disk.files().into_iter().filter(|(path, _)| {
+        path.starts_with("/data/log") && path.extension().is_some_and(|it| it == "sealed")
+    });
     sealed.any(|(path, _)| disk.peek(&path).is_some_and(|bytes| bytes.get(12) != Some(&3)))
 }
 

@@ -114,6 +114,16 @@ impl Operator {
         self.until(world, |status| status.primary == primary).await
     }
 
+    /// Returns whether a standby has stopped, because its source cannot tell a failover of its
+    /// database from a restore.
+    async fn is_left_behind(&self, swarm: &Swarm, world: &World) -> bool {
+        let status = |site: site::Site| async move { site.status().await };
+        let has_stopped = |it: SiteStatus| it.problems.iter().any(|it| it.contains("rolled back"));
+        let has_failed_over = swarm.state().has_failed_over;
+        has_failed_over
+            && self.wan.operate(world, world.next_node(), status).await.is_ok_and(has_stopped)
+    }
+
     /// Repeats a switchover until it succeeds. With `verifies`, it is a migration if that is allowed.
     pub(crate) async fn switch_to(&self, swarm: &Swarm, world: &World, verifies: bool) -> Checked {
         let run = &swarm.run;
@@ -135,8 +145,13 @@ impl Operator {
             }
             switched
         };
-        let attempt = async || self.wan.operate(world, world.next_node(), switch).await;
-        world.eventually("a switchover", attempt).await?;
+        let attempt = async || match self.wan.operate(world, world.next_node(), switch).await {
+            Err(_) if self.is_left_behind(swarm, world).await => Ok(false),
+            switched => switched.map(|_| true),
+        };
+        if !world.eventually("a switchover", attempt).await? {
+            return Ok(());
+        }
         run.recorder.count("switchovers");
         swarm.state().primary = world.number;
         self.check_token(world).await
@@ -211,7 +226,14 @@ impl Operator {
     /// Checks that every standby that is not fenced comes to equal the primary.
     pub(crate) async fn check_standbys(&self, swarm: &Swarm) -> Checked {
         let expected = swarm.contents();
-        for world in standbys(swarm) {
+        for mut world in standbys(swarm) {
+            let has_failed_over = swarm.state().has_failed_over;
+            // A standby needs a few requests to notice.
+            wait(if has_failed_over { 2_000 } else { 0 }).await;
+            if self.is_left_behind(swarm, &world).await {
+                let rng = &mut Rng::new(world.number as u64);
+                world = self.rebuild(swarm, site_of(&world), rng).await?;
+            }
             let compare = async |node: &Node| {
                 if node.site_role() == SiteRole::Fenced {
                     return Ok(());
