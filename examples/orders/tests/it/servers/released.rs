@@ -1,8 +1,9 @@
 //! The databases that the releases wrote, and their documented settings for a database.
 
-use super::{Cluster, postgres_server::PostgresServer};
-use crate::released::{
-    OF_8E684BAF, OF_9D77486B, assert_same_answers, settings::Documented, unpack,
+use super::{Cluster, PATIENCE, attempt, eventually, postgres_server::PostgresServer, until};
+use crate::{
+    prelude::*,
+    released::{OF_8E684BAF, OF_9D77486B, assert_same_answers, settings::Documented, unpack},
 };
 
 /// The later database has version 3 of the schema: it is encrypted, and its shards were split.
@@ -24,8 +25,12 @@ async fn journal_and_reporting_table_open() {
         let cluster = Cluster::start_with(1, &variables, &["--postgres", &url]).await;
         let service = format!("http://{}", cluster.service[0]);
         assert_same_answers(&service, &root.path().join("postgres.json")).await;
-        let rows = client.query("SELECT FROM reporting.orders", &[]).await.unwrap();
-        assert_eq!(rows.len(), 4);
+        // Loading the dump began a lineage, in which the projection rebuilds its four rows.
+        let (orders, first) = (format!("{service}/orders"), &steps(1)[0]);
+        let place = async || attempt(&first.method, &orders, "new", &first.body, PATIENCE).await;
+        assert!(eventually("an order is placed", place).await.0.is_success());
+        let count = async || client.query("SELECT FROM reporting.orders", &[]).await.unwrap().len();
+        until("the table has the old orders and the new one", async || count().await == 5).await;
     }
 }
 
