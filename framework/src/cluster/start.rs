@@ -203,9 +203,8 @@ impl ClusterComponents {
             tracing::error!(%cause, "this node is asking to rejoin with an empty disk");
             return self.rejoin(&identity, format!("node {by} has seen a later state")).await;
         }
-        if let Some(store) = self.config.witness.store()
-            && witness::is_outdated(store, &identity, self.read_claim(&identity).await?).await?
-        {
+        let claim = self.read_claim(&identity).await?;
+        if witness::is_outdated(self.config.witness.store(), &identity, claim).await? {
             let cause = "the witness shows that the data directory is an old copy";
             tracing::error!(cause, "this node is asking to rejoin with an empty disk");
             return self.rejoin(&identity, cause.to_owned()).await;
@@ -268,6 +267,10 @@ impl ClusterComponents {
         let wait_ms = self.config.recovery.wait_ms;
         replication.recovery_wait = (wait_ms > 0).then(|| Duration::from_millis(wait_ms));
         let groups = self.open.open(log, self.env.clone(), replication).await?;
+        if let Err(error) = self.expect_no_rival(identity, &*groups).await {
+            groups.shutdown().await;
+            return Err(error);
+        }
         // Record the log id before any peer is admitted. From then on the node can make promises
         // that it must not forget.
         if !is_known
@@ -280,6 +283,19 @@ impl ClusterComponents {
                                     the next start");
         }
         Ok(groups)
+    }
+
+    /// Checks a node that may have lost its claim to the witness.
+    async fn expect_no_rival(
+        &self,
+        identity: &Identity,
+        groups: &dyn Groups,
+    ) -> Result<(), ClusterError> {
+        let Some(store) = self.config.witness.store() else { return Ok(()) };
+        match self.read_claim(identity).await?.and_then(|claim| claim.granted) {
+            Some(_) => Ok(()),
+            None => witness::expect_no_rival(store, identity, groups).await,
+        }
     }
 
     async fn expect_empty(&self) -> Result<(), ClusterError> {

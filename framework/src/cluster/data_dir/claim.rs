@@ -44,7 +44,7 @@ impl Claim {
     }
 
     /// Reads the claim in a data directory. One from before a forced cluster is ignored, and so is
-    /// a damaged one, which only keeps the node from continuing alone in further groups.
+    /// a damaged one. A node that was alone then starts only if its peer holds no claim.
     pub(crate) fn read(disk: &dyn Disk, dir: &Path, identity: &Identity) -> Option<Self> {
         let path = dir.join("log").join(FILE);
         let bytes = read_file(disk, &path).map_err(|error| error.to_string());

@@ -402,7 +402,7 @@ pub enum ClusterError {
     /// The node was running alone, and cannot check whether its data directory is an old copy.
     #[error(
         "this node was running alone, and cannot read its witness: {reason}; repair the witness, \
-         or remove log/WITNESS if you are sure that the other node has not run alone since"
+         or run `duractor force-new-cluster` here if the other node has not run alone since"
     )]
     WitnessUnreadable {
         /// The cause of the failure.

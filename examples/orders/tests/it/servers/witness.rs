@@ -271,15 +271,13 @@ async fn one_node_continues_with_a_witness_in_a_directory() {
     drill(&[("DURACTOR_WITNESS_URL", &url)], set_reachable).await;
 }
 
-/// Each node is paused while the other takes over, and the witness forgets the first takeover.
-#[tokio::test]
-#[ignore = "slow; .ci/servers runs it"]
-async fn node_stops_for_good_if_both_have_continued_alone() {
-    let dir = tempfile::tempdir().unwrap();
-    let url = format!("file://{}", dir.path().display());
+/// Pauses each node while the other takes over, and makes the witness forget the first takeover.
+/// Node 1 stays paused.
+async fn let_both_continue_alone(witness: &Path) -> Pair {
+    let url = format!("file://{}", witness.display());
     let mut pair = Pair::start(&[("DURACTOR_WITNESS_URL", &url)]).await;
     pair.writers.shutdown().await;
-    let record = dir.path().read_dir().unwrap().next().unwrap().unwrap().path();
+    let record = witness.read_dir().unwrap().next().unwrap().unwrap().path();
     let versions = || Vec::from_iter(record.read_dir().unwrap().map(|it| it.unwrap().path()));
     let earlier = versions();
     let is_alone = async |at| pair.status(at).await["witness"]["single_copy"] == true;
@@ -291,16 +289,43 @@ async fn node_stops_for_good_if_both_have_continued_alone() {
     }
     pair.cluster.signal(1, "-CONT").await;
     until("node 2 is alone", async || is_alone(1).await).await;
-    pair.cluster.signal(0, "-CONT").await;
+    pair
+}
 
-    let cause = "have both continued alone";
-    until("node 1 says why it stops", async || pair.status(0).await.to_string().contains(cause))
-        .await;
-    pair.cluster.processes[0].kill().await.unwrap();
+const BOTH_ALONE: &str = "have both continued alone";
+
+async fn assert_first_node_refuses_to_start(pair: &mut Pair) {
     let restarted = pair.cluster.commands[0].stderr(Stdio::piped()).spawn().unwrap();
     let restarted = timeout(PATIENCE, restarted.wait_with_output()).await.unwrap().unwrap();
     assert!(!restarted.status.success());
-    assert!(String::from_utf8_lossy(&restarted.stderr).contains(cause), "{restarted:?}");
+    assert!(String::from_utf8_lossy(&restarted.stderr).contains(BOTH_ALONE), "{restarted:?}");
+}
+
+#[tokio::test]
+#[ignore = "slow; .ci/servers runs it"]
+async fn node_stops_for_good_if_both_have_continued_alone() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut pair = let_both_continue_alone(dir.path()).await;
+    pair.cluster.signal(0, "-CONT").await;
+    let has_stopped = async || pair.status(0).await.to_string().contains(BOTH_ALONE);
+    until("node 1 says why it stops", has_stopped).await;
+    pair.cluster.processes[0].kill().await.unwrap();
+    assert_first_node_refuses_to_start(&mut pair).await;
+    pair.cluster.commands[0].env_remove("DURACTOR_WITNESS_URL");
+    assert_first_node_refuses_to_start(&mut pair).await;
+}
+
+#[tokio::test]
+#[ignore = "slow; .ci/servers runs it"]
+async fn node_that_lost_its_claim_refuses_to_start_beside_another_sole_voter() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut pair = let_both_continue_alone(dir.path()).await;
+    pair.cluster.processes[0].kill().await.unwrap();
+    let claim = pair.cluster.dir.path().join("node1/log/WITNESS");
+    fs::write(&claim, "damaged").unwrap();
+    assert_first_node_refuses_to_start(&mut pair).await;
+    fs::remove_file(claim).unwrap();
+    assert_first_node_refuses_to_start(&mut pair).await;
 }
 
 #[tokio::test]

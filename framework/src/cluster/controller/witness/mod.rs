@@ -18,6 +18,7 @@
 //! process has seen grants nothing, and is replaced by a newer one.
 
 mod client;
+mod start;
 mod status;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -27,12 +28,13 @@ use futures_util::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::client::{Client, Version};
+pub(crate) use self::start::{expect_no_rival, is_outdated};
 use super::context::{ClusterContext, TICK};
 use crate::{
     cluster::{
-        data_dir::{claim::Claim, identity::Identity},
+        data_dir::claim::Claim,
         model::{
-            error::{ClusterError, RejectReason},
+            error::RejectReason,
             state::Phase,
             witness::{Record, Seat, Standing},
         },
@@ -50,31 +52,6 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 const PROBE_INTERVAL: Duration = Duration::from_secs(60);
 /// The time limit for one attempt to confirm that this node has caught up.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Returns whether the record has moved on from a granted claim, which shows that the directory
-/// with that claim is an old copy. Such a node is the only voter, so no peer would stop it.
-pub(crate) async fn is_outdated(
-    store: Arc<dyn WitnessStore>,
-    identity: &Identity,
-    claim: Option<Claim>,
-) -> Result<bool, ClusterError> {
-    let Some(Claim { id, granted: Some(granted), rival, .. }) = claim else { return Ok(false) };
-    let both_alone = |other| Err(ClusterError::Refused(RejectReason::BothAlone { other }));
-    if let Some(other) = rival {
-        return both_alone(other);
-    }
-    let read = Client::new(store, identity.cluster_id).read().await;
-    let (number, record) = read.map_err(|reason| ClusterError::WitnessUnreadable { reason })?;
-    match record.holder() {
-        _ if record.has_claim(id) || planted!(OldClaimAccepted) => Ok(false),
-        _ if number > granted => Ok(true),
-        Some(other) if number == granted => both_alone(other),
-        _ => {
-            let reason = "it is older than this node's claim, as if a share is not mounted".into();
-            Err(ClusterError::WitnessUnreadable { reason })
-        }
-    }
-}
 
 /// Runs until the node stops.
 pub(crate) async fn run(
