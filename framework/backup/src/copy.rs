@@ -60,10 +60,17 @@ impl Location {
             let bytes = object.len() as u64;
             target.put(name, object).await.map(|()| Some(bytes))
         };
-        // An object is written only after those that it names.
-        let stage = |name: &str| (name == names::HEAD, name.starts_with(names::MANIFESTS));
+        // An object is written only after those that it names. A node that already uses the target
+        // may have erased some of a tier's objects. It removes them again when it finds the claim of
+        // its earlier process, so the claims follow every copy.
+        let is_claim = |name: &str| name.contains("/claims/");
+        let stage = |name: &str| {
+            (name == names::HEAD, name.starts_with(names::MANIFESTS) || is_claim(name))
+        };
+        let is_missing = |name: &String| name == names::HEAD || !present.contains(name);
+        let copies_any = all.iter().any(is_missing);
         let mut wanted: Vec<_> =
-            all.iter().filter(|it| *it == names::HEAD || !present.contains(*it)).collect();
+            all.iter().filter(|it| is_missing(it) || (copies_any && is_claim(it))).collect();
         wanted.sort_by_key(|name| stage(name));
         let mut copied = Copied::default();
         for part in wanted.chunk_by(|a, b| stage(a) == stage(b)) {
@@ -73,11 +80,6 @@ impl Location {
                 copied.objects += u64::from(bytes.is_some());
                 copied.bytes += bytes.unwrap_or(0);
             }
-        }
-        // A node that already uses the target may have erased some of these objects. It removes them
-        // again when it finds the claim of its earlier process, which must not arrive before them.
-        for claim in all.iter().filter(|name| copied.objects > 0 && name.contains("/claims/")) {
-            copy(claim).await?;
         }
         Ok(copied)
     }
