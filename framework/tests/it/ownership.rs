@@ -140,6 +140,24 @@ async fn unknown_journal_outcome_is_reported_as_unknown() {
     pair.finish().await;
 }
 
+/// The journal rejects writes during a leadership transfer, before the node learns of it. An entity
+/// that restarted at once would be rejected in a tight loop.
+#[tokio::test(start_paused = true)]
+async fn entity_rejected_by_journal_waits_for_ownership_change() {
+    let pair = Pair::led().await;
+    let node = &pair.nodes[0];
+    let begun = Instant::now();
+    add(node, "a", 1).await.unwrap().unwrap();
+    assert!(begun.elapsed() < millis(10));
+    let shard = account(node, "a").id().shard(SHARDS);
+    pair.views[0].fail_writes(Some(JournalError::NotLeader { shard, leader: None }));
+    assert_not_owner(add(node, "a", 1).await.unwrap(), None);
+    pair.views[0].fail_writes(None);
+    assert_eq!(add(node, "a", 1).await.unwrap().unwrap(), 2);
+    assert!(begun.elapsed() >= millis(50), "{:?}", begun.elapsed());
+    pair.finish().await;
+}
+
 /// Without a time limit, a deposed owner's entity and its callers would wait forever.
 #[tokio::test(start_paused = true)]
 async fn unreported_journal_outcome_becomes_unknown_after_timeout() {

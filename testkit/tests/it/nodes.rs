@@ -23,16 +23,6 @@ fn reach(mark: &str, planted: Option<Planted>) -> Report {
 mod slow {
     use super::*;
 
-    /// Cause: the journal rejected an entity's requests during a leadership transfer that the node
-    /// had not learned of yet, and the entity restarted immediately. Consequence: it recovered and
-    /// was rejected in a tight loop, which never ended in virtual time. Fix: the next incarnation
-    /// waits for the ownership change, or for 50 ms.
-    #[test]
-    #[ignore = "slow; .ci/full runs it"]
-    fn entity_rejected_by_journal_waits_for_ownership_change() {
-        assert_eq!(reach("restart_awaited_ownership", None).violation, None);
-    }
-
     /// Cause: the leader of shard 0 lost its quorum with an uncommitted drain in its log. After
     /// regaining it, the leader responded to operators from the state without that drain.
     /// Consequence: a node was reported as resumed but stayed drained. Fix: after an event with an

@@ -230,9 +230,7 @@ fn restart_after_ownership_notice(mailbox: &Arc<Mailbox>, epoch: Term) {
     spawn(Box::pin(async move {
         if let Some(hold) = mailbox.hold() {
             // Retry in either case.
-            let waited = Instant::now();
             let _ = timeout(OWNERSHIP_NOTICE_TIMEOUT, hold.lost(epoch)).await;
-            crate::sometimes!(!waited.elapsed().is_zero(), "restart_awaited_ownership");
         }
         mailbox.restart();
     }));
