@@ -283,12 +283,9 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
 
     /// Clears all faults and starts every node that is down.
     fn heal(self: &Arc<Self>) {
-        self.log_step(70, || "all faults healed".into());
-        self.machines().net.heal();
-        self.machines().heals.fetch_add(1, Ordering::Relaxed);
-        for place in self.machines().nodes.values() {
-            self.clear_machine_faults(place);
-            self.start(place.id, false);
+        self.clear_faults();
+        for id in self.machines().nodes.keys() {
+            self.start(*id, false);
         }
     }
 

@@ -60,14 +60,16 @@ impl Feature for Backups {
             let mut steps = 0_u64;
             while swarm.step().await {
                 // An operator who waits for the store keeps the load running after its faults.
-                match (std::mem::replace(&mut had_faults, swarm.has_faults()), had_faults) {
+                let has_faults = swarm.has_faults();
+                match (had_faults, has_faults) {
                     (false, true) => {
                         buckets().for_each(|it| it.behave([5, 30, 100][rng.index(3)], failure_rate))
                     }
                     (true, false) => buckets().for_each(|it| it.behave(2, 0.0)),
                     _ => {}
                 }
-                if !had_faults {
+                had_faults = has_faults;
+                if !has_faults {
                     continue;
                 }
                 steps += 1;

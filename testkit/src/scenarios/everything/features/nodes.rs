@@ -126,11 +126,13 @@ async fn fill_disk(swarm: &Swarm, mut rng: Rng) -> Checked {
     let world = swarm.primary();
     let full = world.any_node(&mut rng);
     let other = world.other_than(full, &mut rng);
-    fill(&world, full, other).await;
-    wait(STATUS_DELAY_MS).await;
-    // A log that has freed some space can write again, until the next writes fill that too.
-    if !is_full(&world, full) {
-        world.heal();
+    // A log that has freed some space can write again, so that space is taken away too.
+    for _ in 0..8 {
+        fill(&world, full, other).await;
+        wait(STATUS_DELAY_MS).await;
+        if is_full(&world, full) {
+            break;
+        }
     }
     check_claim(swarm, other, &mut rng).await?;
     world.heal();

@@ -40,7 +40,7 @@ impl Postgres {
             }
             2 if run.injects(Fault::DatabaseCrash, 1.0, rng) => database.set_running(false),
             3 if run.injects(Fault::DatabaseFailover, 1.0, rng) => {
-                swarm.state().has_failed_over = true;
+                swarm.state().failovers.push((world.clone(), lineage_of(&world)));
                 database.promote_standby();
             }
             _ => return,
@@ -94,6 +94,17 @@ impl Postgres {
         }
         swarm.recover(&mut rng).await
     }
+}
+
+fn lineage_of(world: &World) -> Option<u64> {
+    let mut nodes = world.ids().into_iter().filter_map(|id| Some(world.process(id)?.1));
+    nodes.find(|node| node.knows_lineage()).map(|node| node.lineage().number())
+}
+
+/// Returns whether a failover may have begun a lineage, because no node saw it.
+pub(super) fn has_unseen_failover(swarm: &Swarm) -> bool {
+    let failovers = swarm.state().failovers.clone();
+    failovers.iter().any(|(world, before)| before.is_none() || lineage_of(world) != *before)
 }
 
 impl Feature for Postgres {

@@ -247,7 +247,13 @@ impl Feature for Tier {
                 for (member, _) in removed {
                     let entry =
                         format!("members/{}/{}-", state.cluster_id.unwrap_or(0), member.to_u64());
-                    let remains = || self.store.objects().keys().any(|it| it.starts_with(&entry));
+                    // While a copy's claim remains, so does the registration of an empty log.
+                    let remains = || {
+                        let objects = self.store.objects();
+                        let logs = objects.keys().filter_map(|it| it.strip_prefix(&entry));
+                        let mut dirs = logs.map(|log| format!("{log}/files/"));
+                        dirs.any(|dir| objects.keys().any(|it| it.starts_with(&dir)))
+                    };
                     let is_gone = async || match remains() {
                         true => Err(format!("the objects of {member} remain")),
                         false => Ok(()),

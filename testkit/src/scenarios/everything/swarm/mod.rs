@@ -145,8 +145,8 @@ pub(crate) struct State {
     /// The number of the load that runs or ran last, from 0.
     pub(crate) load: usize,
     pub(crate) is_ending: bool,
-    /// Whether a database has failed over, which begins a lineage if no node saw it.
-    pub(crate) has_failed_over: bool,
+    /// The deployments whose database has failed over, each with its lineage at that time.
+    pub(crate) failovers: Vec<(Arc<World>, Option<u64>)>,
     /// When the faults of the current load end.
     pub(crate) faults_until: Option<Instant>,
     last_write: u64,

@@ -4,7 +4,7 @@ use duractor::site::SiteRole;
 use duractor_backup::site::{self, Promotion, SiteError, SiteStatus};
 
 use super::{entities as multi_site, wan::Wan};
-use crate::scenarios::everything::prelude::*;
+use crate::scenarios::everything::{features::postgres::has_unseen_failover, prelude::*};
 
 pub(crate) const NAMES: [&str; 3] = ["a", "b", "c"];
 
@@ -119,8 +119,7 @@ impl Operator {
     async fn is_left_behind(&self, swarm: &Swarm, world: &World) -> bool {
         let status = |site: site::Site| async move { site.status().await };
         let has_stopped = |it: SiteStatus| it.problems.iter().any(|it| it.contains("rolled back"));
-        let has_failed_over = swarm.state().has_failed_over;
-        has_failed_over
+        has_unseen_failover(swarm)
             && self.wan.operate(world, world.next_node(), status).await.is_ok_and(has_stopped)
     }
 
@@ -227,9 +226,8 @@ impl Operator {
     pub(crate) async fn check_standbys(&self, swarm: &Swarm) -> Checked {
         let expected = swarm.contents();
         for mut world in standbys(swarm) {
-            let has_failed_over = swarm.state().has_failed_over;
             // A standby needs a few requests to notice.
-            wait(if has_failed_over { 2_000 } else { 0 }).await;
+            wait(if has_unseen_failover(swarm) { 2_000 } else { 0 }).await;
             if self.is_left_behind(swarm, &world).await {
                 let rng = &mut Rng::new(world.number as u64);
                 world = self.rebuild(swarm, site_of(&world), rng).await?;
