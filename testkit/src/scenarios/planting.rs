@@ -32,10 +32,15 @@ pub fn unplanted(run_with_bug: impl FnOnce() -> Report) -> Option<Report> {
     (LEFT_OUT.take() == Some(true)).then_some(report)
 }
 
+/// Returns whether this is a run of [`unplanted`].
+pub(super) fn is_left_out() -> bool {
+    LEFT_OUT.get().is_some()
+}
+
 /// Runs a closure with a bug planted on this thread.
 pub(super) fn with_bug(bug: Option<impl Bug>, run: impl FnOnce() -> Report) -> Report {
     let switch = bug.and_then(Bug::switch);
-    if LEFT_OUT.get().is_some() {
+    if is_left_out() {
         LEFT_OUT.set(Some(switch.is_some()));
         return switch.map(|_| run()).unwrap_or_default();
     }

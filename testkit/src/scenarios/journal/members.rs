@@ -8,7 +8,10 @@ use super::{
     tails,
     world::{Process, World},
 };
-use crate::{scenarios::prelude::*, simulator::faults};
+use crate::{
+    scenarios::{planting::is_left_out, prelude::*},
+    simulator::faults,
+};
 
 /// The members of each group, as of the completion of the current change.
 #[derive(Debug, Clone, Default)]
@@ -134,7 +137,9 @@ async fn damage(world: &Arc<World>, members: &mut Members, rng: &mut Rng) {
 
     // The node's log may fail to open afterwards, so no shard may depend on it.
     make_expendable(world, members, node).await;
-    if faults::corrupt_log(world, node, rng).await && world.planted != Some(Planted::CutAtDamage) {
+    // With this bug the log opens, so nobody learns that the disk must be replaced.
+    let is_hidden = world.planted == Some(Planted::CutAtDamage) && !is_left_out();
+    if faults::corrupt_log(world, node, rng).await && !is_hidden {
         replace(world, members, node).await;
     }
 }
