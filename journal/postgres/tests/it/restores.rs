@@ -73,7 +73,9 @@ async fn a_backup_restores_to_a_time_with_its_splits_and_erasures(store: &Store)
     let node = &nodes[0];
     let journal = node.journal();
     assert_eq!((node.lineage(), journal.shards()), (restored.lineage, 7));
-    assert_eq!(node.lineage().restore_point(), Some(time));
+    // Cuts that find no change share the point of the first one.
+    assert!(restored.point <= time);
+    assert_eq!(node.lineage().restore_point(), Some(restored.point));
     assert!(journal.end(ShardId(6)).await.unwrap().index() >= restored.lineage.number() << 16);
     assert_eq!(journal.head(&ann()).await.unwrap(), Head::ERASED);
     count_to(node, 2).await;
