@@ -243,7 +243,9 @@ async fn a_batch_whose_wait_for_the_standby_is_cancelled_fails() {
         never = server.interrupt_waits("pg_cancel_backend") => never,
     };
     assert!(matches!(applied, Err(SinkError::Unavailable(_))), "{applied:?}");
-    assert_eq!(database.read("cancelled", &id("a1")).await.unwrap().events, 2, "it has committed");
+    // The server sends its warning before the commit becomes visible.
+    let is_visible = async || database.read("cancelled", &id("a1")).await.unwrap().events == 2;
+    eventually("the batch has committed", is_visible).await;
 }
 
 /// Defines a handler that has tables and writes nothing.
