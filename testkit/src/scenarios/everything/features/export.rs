@@ -51,10 +51,18 @@ impl Feature for Export {
                 return Ok(());
             }
             let expected = swarm.contents();
-            let export = async |node: &Node| -> Result<Vec<_>, AskError> {
-                node.export(Selection::default()).await?.try_collect().await
+            // An export of tiered events takes long, so each chunk is a call of its own.
+            let world = swarm.primary();
+            let export = async || {
+                let (id, mut lines) = (world.next_node(), Vec::new());
+                let begin = async |node: &Node| node.export(Selection::default()).await;
+                let mut chunks = world.ask_on(id, begin).await?;
+                while let Some(chunk) = world.ask_on(id, async |_| chunks.try_next().await).await? {
+                    lines.extend_from_slice(&chunk);
+                }
+                Ok(lines)
             };
-            let lines = swarm.retry("an export", export).await?.concat();
+            let lines = world.eventually("an export", export).await?;
             swarm.defer(move |swarm, rng| Box::pin(check_export(swarm, lines, expected, rng)));
             Ok(())
         })
