@@ -192,7 +192,7 @@ impl Replica {
             }
         };
         self.promise.set_elections(need, |elects| {
-            let elects = elects && self.may_elect.load(SeqCst);
+            let elects = elects && self.may_elect.load(SeqCst) && !self.recovery.is_active();
             if self.raft.runtime_config().is_elect_enabled() != elects {
                 self.raft.runtime_config().elect(elects);
             }

@@ -12,12 +12,12 @@ use tokio::{
 };
 
 use super::{
-    checkpoint, checkpoint_receive, early_election, membership_query,
+    checkpoint, checkpoint_receive, divergence, early_election, membership_query,
     peers::Inbound,
     promise::Length,
     recovery_query,
     replica::Replica,
-    types::{Group, to_log_id},
+    types::{Group, from_log_id, to_log_id},
     wire::{self, Appended, Call, Handled, Kind, Response},
 };
 use crate::{id::Term, transport::Member};
@@ -83,7 +83,7 @@ async fn append(replica: &Replica, request: Inbound) {
 }
 
 /// Passes entries to the engine. Returns `None` if the engine has stopped.
-async fn take(
+pub(super) async fn take(
     replica: &Replica,
     entries: AppendEntriesRequest<Group>,
     bytes: usize,
@@ -95,6 +95,12 @@ async fn take(
         return Some(None);
     }
     let vote = entries.vote;
+    let ids = entries.prev_log_id.iter().chain(entries.entries.iter().map(|it| &it.log_id));
+    if let Some(conflict) = divergence::find(replica, &vote, ids.map(from_log_id))
+        && Box::pin(divergence::refuses(replica, vote, conflict)).await.ok()?
+    {
+        return Some(None);
+    }
     let Some(renewal) = replica.promise.renew(&vote) else { return Some(None) };
     let has_entries = !entries.entries.is_empty();
     let received_at = Instant::now();
@@ -161,7 +167,7 @@ async fn reply(replica: &Replica, sender: Member, call: Call) -> Handled {
         Call::Transfer { .. } | Call::CheckpointBegin { .. }
             if !replica.recovery.may_follow(sender) =>
         {
-            Err("the replica is recovering from a discarded log tail".into())
+            Err("the replica is recovering from a discarded log tail, or has diverged".into())
         }
         Call::LogEnd => Ok(Response::LogEnd(recovery_query::log_end(replica).await?)),
         Call::Vote(vote) if vote.leadership_transfer_from.is_some() => {
@@ -179,6 +185,11 @@ async fn reply(replica: &Replica, sender: Member, call: Call) -> Handled {
             Ok(Response::ReadIndex(Some(*read.read_log_id().log_id())))
         }
         Call::CheckpointBegin { vote, cut } => {
+            if let Some(conflict) = divergence::find(replica, &vote, [cut.at].into_iter())
+                && divergence::refuses(replica, vote, conflict).await?
+            {
+                return Err("the checkpoint is of another history".into());
+            }
             checkpoint_receive::begin(replica, sender, vote, cut).await
         }
         Call::CheckpointChunk { at, bytes } => {

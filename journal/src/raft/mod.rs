@@ -33,6 +33,7 @@
 //! | `registry.rs` | the registry of running replicas, shard ownership and subscribers |
 //! | `checkpoint_receive.rs`, `membership_query.rs` | a replica's side of checkpoint transfers and membership queries |
 //! | `recovery_query.rs` | the queries with which a replica recovers from a discarded tail |
+//! | `divergence.rs` | the check that a leader continues this replica's history |
 //! | `compare.rs` | comparison of a replica's contents with those of the others |
 //! | `early_election.rs` | early elections after the link to the leader has closed |
 //! | `liveness.rs` | the node's task that keeps sleeping groups alive and starts early elections |
@@ -50,6 +51,7 @@ pub(crate) mod checkpoint;
 pub(crate) mod checkpoint_receive;
 pub(crate) mod compare;
 pub(crate) mod digest_wire;
+mod divergence;
 pub(crate) mod early_election;
 mod edit;
 pub(crate) mod exclude;

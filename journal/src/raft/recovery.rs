@@ -8,6 +8,8 @@
 //! 2. It follows leaders again, but until its own log reaches the target, it starts no election and
 //!    votes only for candidates whose logs reach it.
 //!
+//! A replica whose history has [diverged](super::divergence) takes no part until it is restarted.
+//!
 //! This module holds the state and the rules. `recovery_query.rs` asks the other replicas.
 
 use std::{
@@ -29,6 +31,7 @@ enum Phase {
     Asking,
     CatchingUp { target: Option<RaftLogId> },
     Done,
+    Diverged { leader: Member },
 }
 
 /// A replica's progress in recovering from a discarded tail.
@@ -67,7 +70,7 @@ impl Recovery {
     pub(super) fn may_follow(&self, leader: Member) -> bool {
         let mut state = lock(&self.state);
         if state.phase != Phase::Asking {
-            return true;
+            return !matches!(state.phase, Phase::Diverged { .. });
         }
         state.contacts.insert(leader);
         self.woken.notify_one();
@@ -82,7 +85,7 @@ impl Recovery {
     /// Returns whether a log that ends at `last` has all committed entries that were lost.
     pub(super) fn is_reached_by(&self, last: Option<RaftLogId>) -> bool {
         match lock(&self.state).phase {
-            Phase::Asking => false,
+            Phase::Asking | Phase::Diverged { .. } => false,
             Phase::CatchingUp { target } => last >= target,
             Phase::Done => true,
         }
@@ -95,15 +98,27 @@ impl Recovery {
         state.phase = match state.phase {
             Phase::Asking => Phase::CatchingUp { target: new },
             Phase::CatchingUp { target } => Phase::CatchingUp { target: target.min(new) },
-            Phase::Done => Phase::Done,
+            ended @ (Phase::Done | Phase::Diverged { .. }) => ended,
         };
         state.waiting_for.clear();
     }
 
     pub(super) fn finish(&self) {
         let mut state = lock(&self.state);
-        state.phase = Phase::Done;
+        if !matches!(state.phase, Phase::Diverged { .. }) {
+            state.phase = Phase::Done;
+        }
         state.waiting_for.clear();
+    }
+
+    pub(super) fn diverge(&self, leader: Member) {
+        lock(&self.state).phase = Phase::Diverged { leader };
+    }
+
+    /// Returns the leader whose history differs from this replica's.
+    pub(super) fn diverged_from(&self) -> Option<Member> {
+        let Phase::Diverged { leader } = lock(&self.state).phase else { return None };
+        Some(leader)
     }
 
     pub(super) fn contacts(&self) -> BTreeSet<Member> {
@@ -130,6 +145,15 @@ impl Recovery {
     pub(super) fn skips_absent(&self) -> bool {
         lock(&self.state).skip_absent
     }
+}
+
+/// Describes a replica that has refused a leader.
+pub(super) fn two_histories(leader: Member) -> String {
+    format!(
+        "the shard has two histories: node {leader} leads it without writes that this node has \
+         committed, as after a start from an old copy. This node keeps its own and takes no part. \
+         Force a new cluster from this directory to keep them, or empty it to follow node {leader}"
+    )
 }
 
 /// The conclusions from one round of queries.

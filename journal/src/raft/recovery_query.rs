@@ -32,7 +32,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(1);
 /// How long a voter is absent before a warning is logged. Links take a moment after a start.
 const WARN_AFTER: Duration = Duration::from_secs(2);
 /// The candidate in a vote that only records a term. No member has this id.
-const NO_CANDIDATE: u64 = 0;
+pub(super) const NO_CANDIDATE: u64 = 0;
 
 type Ends = BTreeMap<Member, LogEnd>;
 
@@ -138,7 +138,7 @@ impl Rounds<'_> {
     }
 }
 
-fn call_timeout(replica: &Replica) -> Duration {
+pub(super) fn call_timeout(replica: &Replica) -> Duration {
     Duration::from_millis(replica.timing.election_max_ms * 2)
 }
 

@@ -25,7 +25,7 @@ use super::{
     peers::Peers,
     promise::{Length, Promise},
     propose::Proposals,
-    recovery::Recovery,
+    recovery::{Recovery, two_histories},
     repair::RepairSource,
     runtime::{Receiver, Ref},
     sleep::Sleep,
@@ -351,11 +351,13 @@ impl Replica {
         status.copied = self.lagging.copied();
         status.forgetful = self.lagging.forgetful();
         status.forgetful.retain(|member| membership.get_node(&member.to_u64()).is_some());
-        if !outside {
+        let diverged = self.recovery.diverged_from();
+        if !outside && diverged.is_none() {
             status.recovering = self.recovery.is_active();
             status.waiting_for = self.recovery.waiting_for();
         }
-        status.problem = metrics.running_state.as_ref().err().map(ToString::to_string);
+        let failure = metrics.running_state.as_ref().err().map(ToString::to_string);
+        status.problem = failure.or(diverged.map(two_histories));
         status
     }
 

@@ -93,7 +93,7 @@ pub struct GroupStatus {
     /// safe only while a majority of disks keeps them.
     pub forgetful: BTreeSet<Member>,
     /// The reason that the replica has failed, if it has. A failed replica is [`Role::Outside`]
-    /// until it is restarted.
+    /// until it is restarted. One that has refused a leader with another history keeps its role.
     pub problem: Option<String>,
     /// Whether the replica is recovering from a torn or damaged log tail that its node discarded.
     ///

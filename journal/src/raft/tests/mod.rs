@@ -2,6 +2,7 @@
 //! membership.
 
 mod cases;
+mod divergence;
 mod erasure;
 mod exclude;
 mod golden;

@@ -6,7 +6,7 @@ use super::*;
 use crate::log::format::frame::{HEADER_BYTES, Header};
 
 /// Longer than any election or recovery, in virtual time.
-const LONG: Duration = Duration::from_secs(10);
+pub(super) const LONG: Duration = Duration::from_secs(10);
 
 fn segment() -> PathBuf {
     "/log/0000000000000001.log".into()
@@ -49,7 +49,7 @@ fn tear(disk: &CrashDisk) {
 
 /// Nodes that can be killed and started again. They are numbered from 1.
 pub(super) struct Nodes {
-    net: Arc<Net>,
+    pub(super) net: Arc<Net>,
     pub(super) disks: BTreeMap<u32, CrashDisk>,
     pub(super) running: BTreeMap<u32, Arc<LogJournal>>,
     recovery_wait: Option<Duration>,

@@ -1,0 +1,79 @@
+//! The check that a leader continues this replica's history.
+//!
+//! Raft assumes that no quorum forgets a vote or an entry. One can: an old copy of a disk, or a
+//! replica that has skipped an absent voter, can elect a leader together with a replica that was
+//! behind. The engine does not compare entries that it has committed, so the replica that was absent
+//! would acknowledge that leader's entries and keep different ones.
+
+use openraft::{errors::Fatal, raft::VoteRequest};
+
+use super::{
+    recovery::two_histories,
+    recovery_query::{NO_CANDIDATE, call_timeout, log_end},
+    replica::Replica,
+    types::{Group, RaftVote, decode_vote},
+    wire::{Call, Response},
+};
+use crate::{log::format::entry::LogId, transport::Member};
+
+/// How a leader's request contradicts what a replica has stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Conflict {
+    /// Another node has led the same term.
+    SecondLeader,
+    /// The leader's log lacks an entry that the replica has applied.
+    LacksCommit,
+}
+
+/// Compares the replica with a leader whose log has the entries `ids`.
+pub(super) fn find(
+    replica: &Replica,
+    leader: &RaftVote,
+    mut ids: impl Iterator<Item = LogId>,
+) -> Option<Conflict> {
+    if planted!(VoteNotSynced) {
+        return None;
+    }
+    let (state, theirs) = (replica.log.state(), leader.leader_id);
+    let known = state.vote.as_deref().and_then(decode_vote).filter(|vote| vote.committed);
+    if known.is_some_and(|it| it.leader_id.term == theirs.term && it.leader_id != theirs) {
+        return Some(Conflict::SecondLeader);
+    }
+    let applied = state.applied?;
+    ids.any(|id| excludes(id, applied)).then_some(Conflict::LacksCommit)
+}
+
+/// Acts on a conflict, and returns whether the leader's request must be refused. Once there are two
+/// histories, the replica follows no leader.
+pub(super) async fn refuses(
+    replica: &Replica,
+    vote: RaftVote,
+    conflict: Conflict,
+) -> Result<bool, Fatal<Group>> {
+    let (term, leader) = (vote.leader_id.term, Member::from_u64(vote.leader_id.voted_for));
+    let own = log_end(replica).await?;
+    if own.vote.leader_id.term > term {
+        // A deposed leader may lack entries, and the engine rejects it.
+        return Ok(false);
+    }
+    let shard = replica.shard;
+    if conflict == Conflict::SecondLeader {
+        // A request's commit index ends at what this replica is known to have.
+        let cut = replica.peers.call(leader, shard, &Call::RepairBegin, call_timeout(replica));
+        let Ok(Response::Cut(applied)) = cut.await else { return Ok(true) };
+        if applied.at.term < term {
+            // It has acknowledged nothing yet, so an election in a later term loses nothing.
+            tracing::warn!(shard = shard.0, %leader, term, "deposing a term's second leader");
+            let next = VoteRequest::new(RaftVote::new(term + 1, NO_CANDIDATE), own.last);
+            return replica.vote_despite_lease(next).await.map(|_| true).or(Err(Fatal::Stopped));
+        }
+    }
+    tracing::error!(shard = shard.0, "{}", two_histories(leader));
+    replica.recovery.diverge(leader);
+    Ok(true)
+}
+
+/// Returns whether no log can have both entries, because terms never decrease along a log.
+fn excludes(a: LogId, b: LogId) -> bool {
+    (a.index <= b.index && a.term > b.term) || (a.index >= b.index && a.term < b.term)
+}
