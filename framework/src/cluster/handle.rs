@@ -258,7 +258,7 @@ impl Cluster {
     }
 
     async fn run(parts: ClusterComponents, opened: Opened) -> Result<Self, ClusterError> {
-        let Opened { identity, address, gate, groups, storage } = opened;
+        let Opened { identity, address, gate, groups, storage, claim } = opened;
         let has_log = storage.is_none() && groups.log_id().is_some();
         let (counters, mirror) = match has_log {
             true => {
@@ -272,10 +272,7 @@ impl Cluster {
             }
             false => (None, None),
         };
-        let witness = match parts.config.witness.store() {
-            Some(store) => Some((store, parts.read_claim(&identity).await?)),
-            None => None,
-        };
+        let witness = parts.config.witness.store().map(|store| (store, claim));
         let mirror = Arc::new(Mirror::new(mirror));
         let ClusterComponents { config, env, connect, discovery, entities, rules, .. } = parts;
         let rules = rules.unwrap_or_else(|| Rules::of_margin(config.cluster.load_margin_percent));

@@ -65,6 +65,7 @@ pub(super) struct Opened {
     pub(super) gate: Arc<PeerFilter>,
     pub(super) groups: Arc<dyn Groups>,
     pub(super) storage: Option<SharedStorage>,
+    pub(super) claim: Option<Claim>,
 }
 
 impl ClusterComponents {
@@ -203,13 +204,14 @@ impl ClusterComponents {
             tracing::error!(%cause, "this node is asking to rejoin with an empty disk");
             return self.rejoin(&identity, format!("node {by} has seen a later state")).await;
         }
-        let claim = self.read_claim(&identity).await?;
+        let own = identity.clone();
+        let claim = self.blocking(move |disk, dir| Ok(Claim::read(disk, dir, &own))).await?;
         if witness::is_outdated(self.config.witness.store(), &identity, claim).await? {
             let cause = "the witness shows that the data directory is an old copy";
             tracing::error!(cause, "this node is asking to rejoin with an empty disk");
             return self.rejoin(&identity, cause.to_owned()).await;
         }
-        let damage = match self.try_open(identity.clone()).await {
+        let damage = match self.try_open(identity.clone(), claim).await {
             Err(ClusterError::Journal(JournalError::Corrupt(damage))) => damage,
             other => return other,
         };
@@ -237,15 +239,19 @@ impl ClusterComponents {
         tracing::error!("{message}");
         self.audit(&message).await?;
         self.write_identity(&next).await?;
-        self.try_open(next).await
+        self.try_open(next, None).await
     }
 
-    async fn try_open(&self, identity: Identity) -> Result<Opened, ClusterError> {
+    async fn try_open(
+        &self,
+        identity: Identity,
+        claim: Option<Claim>,
+    ) -> Result<Opened, ClusterError> {
         let transport = self.connect.connect(identity.member()).await?;
         let gate = PeerFilter::new(transport);
-        match self.open_groups(&identity, gate.clone()).await {
+        match self.open_groups(&identity, claim, gate.clone()).await {
             Ok(groups) => {
-                Ok(Opened { identity, address: self.address(), gate, groups, storage: None })
+                Ok(Opened { identity, address: self.address(), gate, groups, storage: None, claim })
             }
             Err(error) => {
                 drop(gate);
@@ -258,6 +264,7 @@ impl ClusterComponents {
     async fn open_groups(
         &self,
         identity: &Identity,
+        claim: Option<Claim>,
         transport: Arc<dyn Transport>,
     ) -> Result<Arc<dyn Groups>, ClusterError> {
         let log = self.log_config(identity).await?;
@@ -267,7 +274,8 @@ impl ClusterComponents {
         let wait_ms = self.config.recovery.wait_ms;
         replication.recovery_wait = (wait_ms > 0).then(|| Duration::from_millis(wait_ms));
         let groups = self.open.open(log, self.env.clone(), replication).await?;
-        if let Err(error) = self.expect_no_rival(identity, &*groups).await {
+        let store = self.config.witness.store();
+        if let Err(error) = witness::expect_no_rival(store, identity, claim, &*groups).await {
             groups.shutdown().await;
             return Err(error);
         }
@@ -283,19 +291,6 @@ impl ClusterComponents {
                                     the next start");
         }
         Ok(groups)
-    }
-
-    /// Checks a node that may have lost its claim to the witness.
-    async fn expect_no_rival(
-        &self,
-        identity: &Identity,
-        groups: &dyn Groups,
-    ) -> Result<(), ClusterError> {
-        let Some(store) = self.config.witness.store() else { return Ok(()) };
-        match self.read_claim(identity).await?.and_then(|claim| claim.granted) {
-            Some(_) => Ok(()),
-            None => witness::expect_no_rival(store, identity, groups).await,
-        }
     }
 
     async fn expect_empty(&self) -> Result<(), ClusterError> {
@@ -334,14 +329,6 @@ impl ClusterComponents {
     ) -> Result<PeerCounters, ClusterError> {
         let identity = identity.clone();
         self.blocking(move |disk, dir| Ok(PeerCounters::read(disk, dir, &identity))).await
-    }
-
-    pub(super) async fn read_claim(
-        &self,
-        identity: &Identity,
-    ) -> Result<Option<Claim>, ClusterError> {
-        let identity = identity.clone();
-        self.blocking(move |disk, dir| Ok(Claim::read(disk, dir, &identity))).await
     }
 
     pub(super) async fn write_identity(&self, identity: &Identity) -> Result<(), ClusterError> {

@@ -114,6 +114,6 @@ impl ClusterComponents {
             Identity::new(&self.config, storage.cluster_id, incarnation, Stage::Member);
         identity.shards = storage.journal.shard_map().initial();
         let groups = Arc::new(LeasedGroups { storage: storage.clone(), me });
-        Ok(Opened { identity, address, gate, groups, storage: Some(storage) })
+        Ok(Opened { identity, address, gate, groups, storage: Some(storage), claim: None })
     }
 }

@@ -44,7 +44,8 @@ impl Claim {
     }
 
     /// Reads the claim in a data directory. One from before a forced cluster is ignored, and so is
-    /// a damaged one. A node that was alone then starts only if its peer holds no claim.
+    /// a damaged one. A node that was alone then starts only if the witness can be read, and does
+    /// not name its peer.
     pub(crate) fn read(disk: &dyn Disk, dir: &Path, identity: &Identity) -> Option<Self> {
         let path = dir.join("log").join(FILE);
         let bytes = read_file(disk, &path).map_err(|error| error.to_string());

@@ -1,10 +1,8 @@
 //! The checks before a node that has continued alone starts again.
 
-use std::{collections::BTreeSet, future::ready, sync::Arc, time::Duration};
+use std::sync::Arc;
 
-use duractor_journal::{Member, ShardId};
-use futures_util::StreamExt;
-use tokio::time::timeout;
+use duractor_journal::Member;
 
 use super::client::{Client, Version};
 use crate::{
@@ -15,9 +13,6 @@ use crate::{
     },
     config::witness::WitnessStore,
 };
-
-/// How long a node waits for its replica of shard 0, which it may not have yet.
-const START_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns whether the record has moved on from a granted claim, which shows that the directory
 /// with that claim is an old copy. Such a node is the only voter, so no peer would stop it.
@@ -44,21 +39,20 @@ pub(crate) async fn is_outdated(
 }
 
 /// Fails if a node without a granted claim has excluded its peer, and that peer holds the record.
-/// Its claim was then deleted or damaged, and one node would overwrite the other's writes.
+/// Its claim was then deleted or damaged, and both nodes would accept writes.
+///
+/// An empty record proves nothing, because a cluster that is adding its second node looks the same.
 pub(crate) async fn expect_no_rival(
-    store: Arc<dyn WitnessStore>,
+    store: Option<Arc<dyn WitnessStore>>,
     identity: &Identity,
+    claim: Option<Claim>,
     groups: &dyn Groups,
 ) -> Result<(), ClusterError> {
-    if identity.peers.len() != 1 || groups.is_fresh() {
+    let is_granted = claim.is_some_and(|claim| claim.granted.is_some());
+    let Some(store) = store.filter(|_| identity.peers.len() == 1 && !is_granted) else {
         return Ok(());
-    }
-    let has_started = |_| ready(!groups.group(ShardId(0)).voters.is_empty());
-    let _ = timeout(START_TIMEOUT, groups.group_changes().any(has_started)).await;
-    let only_me = BTreeSet::from([identity.member()]);
-    let all = (0..groups.shards()).map(|shard| groups.group(ShardId(shard)));
-    let excluded: BTreeSet<_> =
-        all.filter(|it| it.voters == only_me).flat_map(|it| it.learners).collect();
+    };
+    let excluded = groups.excluded_peers().await?;
     if excluded.is_empty() {
         return Ok(());
     }
