@@ -63,14 +63,13 @@ impl Location {
         // An object is written only after those that it names. A node that already uses the target
         // may have erased some of a tier's objects. It removes them again when it finds the claim of
         // its earlier process, so the claims follow every copy.
-        let is_claim = |name: &str| name.contains("/claims/");
         let stage = |name: &str| {
-            (name == names::HEAD, name.starts_with(names::MANIFESTS) || is_claim(name))
+            (name == names::HEAD, name.starts_with(names::MANIFESTS) || names::is_claim(name))
         };
         let is_missing = |name: &String| name == names::HEAD || !present.contains(name);
         let copies_any = all.iter().any(is_missing);
         let mut wanted: Vec<_> =
-            all.iter().filter(|it| is_missing(it) || (copies_any && is_claim(it))).collect();
+            all.iter().filter(|it| is_missing(it) || (copies_any && names::is_claim(it))).collect();
         wanted.sort_by_key(|name| stage(name));
         let mut copied = Copied::default();
         for part in wanted.chunk_by(|a, b| stage(a) == stage(b)) {

@@ -26,6 +26,11 @@ pub(crate) fn is_data(name: &str) -> bool {
     name.starts_with("data/") || name.contains("/data-")
 }
 
+/// Returns whether an object is a process's claim to tiered files.
+pub(crate) fn is_claim(name: &str) -> bool {
+    name.contains("/claims/")
+}
+
 /// Returns the manifest number in a name, or `None` if the object is not part of a backup.
 pub(crate) fn number(name: &str) -> Option<u64> {
     let (digits, rest) = name.split_once('/')?.1.split_at_checked(12)?;

@@ -168,7 +168,8 @@ async fn is_single(store: &dyn Store) -> Answer<bool> {
     let mut stored = store.get(names::HEAD).await?;
     if stored.is_none()
         && let Some(name) = store.list("", "").try_next().await?
-        && ["/claims/", "/files/", "members/", "sites/"].iter().any(|part| name.contains(part))
+        && (names::is_claim(&name)
+            || ["/files/", "members/", "sites/"].iter().any(|it| name.contains(it)))
     {
         stored = store.get(&name).await?;
     }
