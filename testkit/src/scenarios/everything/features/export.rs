@@ -52,8 +52,8 @@ impl Feature for Export {
             }
             let expected = swarm.contents();
             // An export of tiered events takes long, so each chunk is a call of its own.
-            let world = swarm.primary();
             let export = async || {
+                let world = swarm.primary();
                 let (id, mut lines) = (world.next_node(), Vec::new());
                 let begin = async |node: &Node| node.export(Selection::default()).await;
                 let mut chunks = world.ask_on(id, begin).await?;
@@ -62,7 +62,7 @@ impl Feature for Export {
                 }
                 Ok(lines)
             };
-            let lines = world.eventually("an export", export).await?;
+            let lines = swarm.primary().eventually("an export", export).await?;
             swarm.defer(move |swarm, rng| Box::pin(check_export(swarm, lines, expected, rng)));
             Ok(())
         })

@@ -250,9 +250,11 @@ impl Feature for Tier {
                     // While a copy's claim remains, so does the registration of an empty log.
                     let remains = || {
                         let objects = self.store.objects();
-                        let logs = objects.keys().filter_map(|it| it.strip_prefix(&entry));
-                        let mut dirs = logs.map(|log| format!("{log}/files/"));
-                        dirs.any(|dir| objects.keys().any(|it| it.starts_with(&dir)))
+                        let has = |dir: String| objects.keys().any(|it| it.starts_with(&dir));
+                        let mut logs = objects.keys().filter_map(|it| it.strip_prefix(&entry));
+                        logs.any(|log| {
+                            has(format!("{log}/files/")) || !has(format!("{log}/claims/"))
+                        })
                     };
                     let is_gone = async || match remains() {
                         true => Err(format!("the objects of {member} remain")),
