@@ -147,7 +147,7 @@ impl LogTier {
         let what = match swept {
             Some(Swept::Held(count)) => format!(
                 "{count} objects that this node no longer needs are kept for another data \
-                 directory: one from which or to which this one was copied, or this one before a \
+                 directory, which can be a copy of this one, its original, or this one before a \
                  move, an upgrade or the removal of tier.url"
             ),
             _ if unowned.is_empty() || planted!(UnownedIgnored) => return None,
