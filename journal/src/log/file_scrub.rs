@@ -66,7 +66,7 @@ impl FileScrub {
         let here = FilePlace { segment: source.last_segment(), salt, offset: from, ..at };
         let after = FilePlace { segment: here.segment + 1, offset: 0, ..here };
         let after = (after.segment <= at.last).then_some(after);
-        let read = source.clone();
+        let (read, began) = (source.clone(), tokio::time::Instant::now());
         let verified = match self.env().offload(move || verify_step(&read, from)).await {
             Some(Ok((offset, is_end))) => {
                 let next = if is_end { after } else { Some(FilePlace { offset, ..here }) };
@@ -88,7 +88,8 @@ impl FileScrub {
             None => Verified { next: Some(here), bytes: 0, found: false },
         };
         drop(source);
-        tokio::time::sleep(self.shared.scrubbing.turn(verified.bytes as usize)).await;
+        let rest = self.shared.rest_after_scrub(verified.bytes as usize, began.elapsed());
+        tokio::time::sleep(rest).await;
         verified
     }
 

@@ -259,6 +259,11 @@ impl NodeLog {
         self.shared.env.offload(job).await.unwrap_or(Err(JournalError::Closed))
     }
 
+    #[cfg(test)]
+    pub(crate) fn shared(&self) -> &LogContext {
+        &self.shared
+    }
+
     /// See [`LogJournal::delay_ms`](crate::LogJournal::delay_ms).
     pub(crate) fn delay_ms(&self) -> u64 {
         self.shared.sync_latency.delay_ms()

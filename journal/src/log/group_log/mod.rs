@@ -459,9 +459,10 @@ impl GroupLog {
     ) -> Result<(Digest, Duration), JournalError> {
         let files = self.shared.files.now();
         let shard = self.group.shard;
+        let began = tokio::time::Instant::now();
         let read = self.shared.env.offload(move || digest(&files, shard, index, &from)).await;
         let (digest, bytes) = read.unwrap_or(Err(JournalError::Closed))?;
-        Ok((digest, self.shared.scrubbing.turn(bytes)))
+        Ok((digest, self.shared.rest_after_scrub(bytes, began.elapsed())))
     }
 
     /// Returns the [`changes`] in a range that is applied locally.

@@ -17,11 +17,10 @@ use crate::{
             frame::{Header, Kind},
         },
         segment::{
-            active::Live,
-            cursor::Cursor,
             erased::Erased,
             file_set::{FileSet, Label, Source},
-            index::Run,
+            index::{EntityIndex, Run},
+            merged::Merged,
             read_mode::{ReadMiss, ReadMode},
         },
     },
@@ -33,14 +32,11 @@ const MAX_CHUNK_BYTES: usize = 256 << 10;
 
 /// The image of a shard, produced in chunks. It pins its source files, so their disk space is not
 /// reclaimed until it is dropped. Its reads block on the disk.
-///
-/// It keeps 24 bytes in memory for each entity in unsealed segments, and one read's worth of one
-/// entity's batches.
 pub(crate) struct Image {
     cut: Cut,
     map: ShardMap,
     /// The per-file parts, which keep their files alive.
-    parts: Vec<Part>,
+    parts: Merged<Part>,
     place: ImageCursor,
     current: Option<Current>,
     /// Whether deletions after the cut are ignored; see [`Image::exact`].
@@ -50,11 +46,11 @@ pub(crate) struct Image {
 }
 
 /// One file's data for the shard.
-enum Part {
-    /// A sealed file with the shard's last position in it. `whole` is set if that is within the cut.
-    Sealed { cursor: Cursor, last: Position, whole: bool },
-    /// A segment, with its entities and the offset of the cut.
-    Live { live: Arc<Live>, label: Label, entities: VecDeque<(u64, EntityId)>, end: u64 },
+struct Part {
+    source: Source,
+    label: Label,
+    /// In a segment, the offset of the cut.
+    end: u64,
 }
 
 /// The entity that is currently being emitted.
@@ -104,23 +100,29 @@ impl Image {
         at: LogId,
         epoch: Term,
     ) -> Result<Image, JournalError> {
+        let mut image = Self::unread(files, shard, at, epoch)?;
+        image.parts.seek(None)?;
+        Ok(image)
+    }
+
+    /// Like [`open`](Self::open), for a caller that begins with a [`seek`](Self::seek).
+    pub(super) fn unread(
+        files: &Arc<FileSet>,
+        shard: ShardId,
+        at: LogId,
+        epoch: Term,
+    ) -> Result<Image, JournalError> {
         let cut = Cut { shard, at, epoch };
-        let mut parts = Vec::new();
         let map = files.map().clone();
         if map.children(shard).any(|(_, split)| split.index > at.index) {
             let reason = format!("it was split after entry {}", at.index);
             return Err(JournalError::Unavailable { shard, reason });
         }
-        for source in files.of(shard) {
-            let Some(label) = files.label(shard, source) else { continue };
-            parts.push(match source {
-                Source::Live(live) => Part::live(live, label, &map, &cut),
-                Source::Sealed(sealed) => {
-                    let cursor = Cursor::of_shard(sealed.clone(), &map, shard)?;
-                    Part::Sealed { cursor, last: label.last, whole: cut.holds(label.last) }
-                }
-            });
-        }
+        let parts = files.of(shard).iter().filter_map(|source| {
+            let label = files.label(shard, source)?;
+            Some((source.clone(), label, Part::new(source.clone(), label, &cut)))
+        });
+        let parts = Merged::new(parts, &map, shard);
         let erased = files.erased(shard, ReadMode::Blocking).map_err(ReadMiss::into_error)?.clone();
         let place = ImageCursor::Start;
         let image = Image { cut, map, parts, place, current: None, exact: false, erased };
@@ -135,7 +137,7 @@ impl Image {
     /// Returns [`JournalError::Unavailable`] if a sealed file has entries from after the cut. Later
     /// reads return it if a sealed file lacks events that were deleted after the cut.
     pub(super) fn exact(self) -> Result<Image, JournalError> {
-        if self.parts.iter().any(|part| matches!(part, Part::Sealed { whole: false, .. })) {
+        if !self.parts.files().all(|part| part.is_whole(&self.cut)) {
             return Err(self.rewritten());
         }
         Ok(Image { exact: true, ..self })
@@ -148,11 +150,9 @@ impl Image {
         since: Position,
         after: Option<EntityId>,
     ) -> Result<(), JournalError> {
-        self.parts.retain(|part| match part {
-            Part::Sealed { cursor, last, .. } => {
-                cursor.sealed().trailer.deletions > 0 && *last > since
-            }
-            Part::Live { live, label, .. } => live.with(|index| {
+        self.parts.retain(|Part { source, label, .. }| match source {
+            Source::Sealed(sealed) => sealed.trailer.deletions > 0 && label.last > since,
+            Source::Live(live) => live.with(|index| {
                 let last = index.shards.get(&label.shard).and_then(|known| known.deletions.last());
                 last.is_some_and(|(position, ..)| *position > since)
             }),
@@ -190,15 +190,9 @@ impl Image {
             ImageCursor::Batch(entity, _) | ImageCursor::Entity(entity) => Some(entity),
             ImageCursor::Start | ImageCursor::End => None,
         };
-        for part in &mut self.parts {
-            part.seek(entity, &self.map, &self.cut)?;
-        }
+        self.parts.seek(entity)?;
         match &place {
-            ImageCursor::Entity(entity) => {
-                for part in &mut self.parts {
-                    part.take(entity)?;
-                }
-            }
+            ImageCursor::Entity(entity) => self.parts.take(entity, |_, _| {})?,
             ImageCursor::Batch(entity, seq) => {
                 self.current = Some(Current { sent: *seq, ..self.begin(entity.clone())? });
             }
@@ -225,7 +219,7 @@ impl Image {
         let mut chunk = ChunkBuilder::new(&self.cut, &self.place);
         while chunk.is_empty() || chunk.len() < max {
             let Some(current) = &mut self.current else {
-                let Some(entity) = self.next_entity() else {
+                let Some(entity) = self.parts.front().cloned() else {
                     chunk.end();
                     self.place = ImageCursor::End;
                     break;
@@ -271,7 +265,7 @@ impl Image {
     ) -> Result<Vec<(EntityId, Seq)>, JournalError> {
         let mut found = Vec::new();
         while found.len() < max
-            && let Some(entity) = self.next_entity()
+            && let Some(entity) = self.parts.front().cloned()
         {
             let Current { entity, deleted_to, .. } = self.begin(entity)?;
             if deleted_to > Seq::ZERO {
@@ -281,25 +275,20 @@ impl Image {
         Ok(found)
     }
 
-    /// Returns the next entity across all files.
-    fn next_entity(&self) -> Option<EntityId> {
-        self.parts.iter().filter_map(Part::front).min().map(|(_, entity)| entity.clone())
-    }
-
     /// Collects the locations of an entity's batches from all files.
     fn begin(&mut self, entity: EntityId) -> Result<Current, JournalError> {
         let mut files_to_read = VecDeque::new();
         let (mut deleted_to, mut later) = (None, None);
-        for part in &mut self.parts {
-            let Some((file_batches, mut deleted)) = part.take(&entity)? else { continue };
-            if let (true, Part::Live { live, .. }) = (self.exact, &*part) {
+        self.parts.take(&entity, |part, index| {
+            let (file_batches, mut deleted) = part.batches(&entity, index, &self.cut);
+            if let (true, Source::Live(live)) = (self.exact, &part.source) {
                 let upto = self.cut.at.index;
                 deleted = live.with(|index| index.deleted_by(&entity, upto));
                 later = later.or_else(|| live.with(|index| index.deleted_next(&entity, upto)));
             }
             files_to_read.push_back(file_batches);
             deleted_to = deleted_to.max(deleted);
-        }
+        })?;
         if self.erased.entry(&entity).is_some_and(|entry| entry <= self.cut.at.index) {
             (files_to_read, deleted_to, later) = (VecDeque::new(), None, None);
         }
@@ -327,7 +316,8 @@ impl Image {
 }
 
 impl Part {
-    fn live(live: &Arc<Live>, label: Label, map: &ShardMap, cut: &Cut) -> Part {
+    fn new(source: Source, label: Label, cut: &Cut) -> Part {
+        let Source::Live(live) = &source else { return Part { source, label, end: 0 } };
         let end = live.with(|index| {
             let places = index.shards.get(&label.shard).map_or(&[][..], |known| &known.places);
             let end = places.partition_point(|place| cut.holds(place.position));
@@ -335,76 +325,34 @@ impl Part {
             // batches.
             places[..end].last().map_or(0, |place| place.offset + u64::from(place.len))
         });
-        let entities = live.entities(label.shard).map(|id| (id.hash64(), id));
-        let mut entities: Vec<_> =
-            entities.filter(|(hash, _)| map.of_hash(*hash) == cut.shard).collect();
-        entities.sort_unstable();
-        Part::Live { live: live.clone(), label, entities: entities.into(), end }
+        Part { source, label, end }
     }
 
-    fn front(&self) -> Option<(u64, &EntityId)> {
-        match self {
-            Part::Sealed { cursor, .. } => cursor.front(),
-            Part::Live { entities, .. } => entities.front().map(|(hash, id)| (*hash, id)),
-        }
+    /// Returns whether none of the batches that the part yields is after the cut.
+    fn is_whole(&self, cut: &Cut) -> bool {
+        matches!(self.source, Source::Live(_)) || cut.holds(self.label.last)
     }
 
-    /// Moves to the first entity at or after the given one.
-    fn seek(
-        &mut self,
-        entity: Option<&EntityId>,
-        map: &ShardMap,
-        cut: &Cut,
-    ) -> Result<(), JournalError> {
-        match (self, entity) {
-            (Part::Sealed { cursor, .. }, Some(entity)) => cursor.seek(entity.hash64(), entity),
-            (Part::Sealed { cursor, .. }, None) => cursor.rewind(),
-            (part @ Part::Live { .. }, entity) => {
-                if let Part::Live { live, label, .. } = part {
-                    *part = Part::live(&live.clone(), *label, map, cut);
-                }
-                if let (Part::Live { entities, .. }, Some(entity)) = (part, entity) {
-                    let hash = entity.hash64();
-                    let at = entities.partition_point(|(h, id)| (*h, id) < (hash, entity));
-                    entities.drain(..at);
-                }
-                Ok(())
-            }
-        }
-    }
-
-    /// If `entity` is next, returns its batches in this file and the deletion point that the file
-    /// records.
-    fn take(
-        &mut self,
+    /// Returns an entity's batches in this file, and the deletion point that the file records.
+    /// `stored` is its index if the file is sealed.
+    fn batches(
+        &self,
         entity: &EntityId,
-    ) -> Result<Option<(FileBatches, Option<Seq>)>, JournalError> {
-        match self {
-            Part::Sealed { cursor, whole, .. } => {
-                let source = Source::Sealed(cursor.sealed().clone());
-                let whole = *whole;
-                Ok(cursor.take(entity)?.map(|index| {
-                    let runs = index.runs.into();
-                    let last_seq = index.last_seq;
-                    (FileBatches { source, runs, last_seq, whole }, index.deleted_to)
-                }))
-            }
-            Part::Live { live, entities, end, .. } => {
-                if entities.front().is_none_or(|(_, front)| front != entity) {
-                    return Ok(None);
-                }
-                entities.pop_front();
-                let (runs, deleted_to) = live.with(|index| {
-                    let Some(known) = index.entities.get(entity) else { return Default::default() };
-                    let count = known.runs.partition_point(|run| run.offset < *end);
-                    (known.runs[..count].iter().copied().collect(), known.deleted_to)
-                });
-                let runs: VecDeque<Run> = runs;
-                let last_seq = runs.back().map_or(Seq::ZERO, |run| Seq(run.last_seq));
-                let source = Source::Live(live.clone());
-                Ok(Some((FileBatches { source, runs, last_seq, whole: true }, deleted_to)))
-            }
-        }
+        stored: Option<EntityIndex>,
+        cut: &Cut,
+    ) -> (FileBatches, Option<Seq>) {
+        let index = match &self.source {
+            Source::Sealed(_) => stored,
+            Source::Live(live) => live.with(|index| {
+                let known = index.entities.get(entity)?;
+                let runs = &known.runs[..known.runs.partition_point(|run| run.offset < self.end)];
+                let last_seq = runs.last().map_or(Seq::ZERO, |run| Seq(run.last_seq));
+                Some(EntityIndex { runs: runs.to_vec(), last_seq, deleted_to: known.deleted_to })
+            }),
+        };
+        let EntityIndex { runs, last_seq, deleted_to } = index.unwrap_or_default();
+        let (source, whole) = (self.source.clone(), self.is_whole(cut));
+        (FileBatches { source, runs: runs.into(), last_seq, whole }, deleted_to)
     }
 }
 

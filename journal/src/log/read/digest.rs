@@ -47,7 +47,7 @@ pub(crate) fn digest(
     index: u64,
     from: &[u8],
 ) -> Result<(Digest, usize), JournalError> {
-    let image = Image::open(files, shard, LogId { term: 0, index }, Term(0))?;
+    let image = Image::unread(files, shard, LogId { term: 0, index }, Term(0))?;
     let mut image = if planted!(IgnoresCut) { image } else { image.exact()? };
     image.seek(from)?;
     let mut hasher = Xxh3::new();

@@ -1,6 +1,6 @@
 //! Listing of a shard's entities from the file indexes.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
 use super::replay::read_frames;
 use crate::{
@@ -9,9 +9,9 @@ use crate::{
     journal::ListedEntity,
     log::format::{codec::Decoder, frame::Kind},
     log::segment::{
-        cursor::Cursor,
         file_set::{FileSet, Source},
         index::{EntityIndex, Run},
+        merged::Merged,
         read_mode::{ReadMiss, ReadMode},
     },
 };
@@ -27,52 +27,35 @@ pub(crate) fn list(
     after: Option<&EntityId>,
     max: usize,
 ) -> Result<Vec<ListedEntity>, JournalError> {
-    let after = after.map(|after| (after.hash64(), after));
-    let mut fresh: BTreeSet<(u64, EntityId)> = BTreeSet::new();
-    let mut cursors = Vec::new();
-    for source in files.of(shard) {
-        let Some(label) = files.label(shard, source) else { continue };
-        match source {
-            Source::Live(live) => {
-                let known = live.entities(label.shard).filter(|entity| files.owns(shard, entity));
-                let known = known.map(|entity| (entity.hash64(), entity));
-                fresh.extend(known.filter(|(hash, entity)| Some((*hash, entity)) > after));
-            }
-            Source::Sealed(sealed) => {
-                let mut cursor = Cursor::of_shard(sealed.clone(), files.map(), shard)?;
-                if let Some((hash, entity)) = after {
-                    cursor.seek(hash, entity)?;
-                    cursor.take(entity)?;
-                }
-                cursors.push(cursor);
-            }
-        }
-    }
+    let part = |it: &Source| Some((it.clone(), files.label(shard, it)?, it.clone()));
+    let mut merged = Merged::new(files.of(shard).iter().filter_map(part), files.map(), shard);
+    merged.seek(after)?;
+    after.map_or(Ok(()), |after| merged.take(after, |_, _| {}))?;
     let erased = files.erased(shard, ReadMode::Blocking).map_err(ReadMiss::into_error)?;
     let mut entities = Vec::new();
-    while entities.len() < max {
-        let unsealed = fresh.first().map(|(hash, entity)| (*hash, entity));
-        let next = unsealed.into_iter().chain(cursors.iter().filter_map(Cursor::front)).min();
-        let Some(next) = next.map(|(hash, entity)| (hash, entity.clone())) else { break };
-        let is_fresh = fresh.remove(&next);
+    while let Some(entity) = merged.front().filter(|_| entities.len() < max).cloned() {
+        let is_wanted = Some(entity.kind()) == kind;
         let mut newest = Newest::default();
-        for cursor in &mut cursors {
-            if let Some(index) = cursor.take(&next.1)? {
-                newest.note(Source::Sealed(cursor.sealed().clone()), &index);
+        merged.take(&entity, |source, stored| {
+            if is_wanted && let Some(index) = stored.or_else(|| last_run(source, &entity)) {
+                newest.note(source.clone(), &index);
             }
-        }
+        })?;
         // The entity exists even if only a deletion was found: the deletion took effect, so it had
         // events.
-        if erased.entry(&next.1).is_none() {
-            let is_wanted = Some(next.1.kind()) == kind;
-            if is_wanted && is_fresh {
-                newest.note_segments(files.of(shard), &next.1);
-            }
-            let name = if is_wanted { newest.name(&next.1)? } else { None };
-            entities.push((next.1, name));
+        if erased.entry(&entity).is_none() {
+            let name = newest.name(&entity)?;
+            entities.push((entity, name));
         }
     }
     Ok(entities)
+}
+
+/// Returns an entity's index in a segment, with only its last run.
+fn last_run(source: &Source, entity: &EntityId) -> Option<EntityIndex> {
+    let Source::Live(live) = source else { return None };
+    let (_, head) = live.head(entity)?;
+    Some(EntityIndex { runs: live.runs(entity, head.last_seq, 1), ..head })
 }
 
 /// The search for the run that ends with an entity's newest event.
@@ -87,17 +70,6 @@ impl Newest {
         if index.last_seq > self.last_seq {
             let run = index.runs.last().filter(|run| run.last_seq == index.last_seq.0);
             (self.last_seq, self.run) = (index.last_seq, run.map(|run| (source, *run)));
-        }
-    }
-
-    fn note_segments(&mut self, sources: &[Source], entity: &EntityId) {
-        for source in sources {
-            if let Source::Live(live) = source
-                && let Some((_, head)) = live.head(entity)
-            {
-                let runs = live.runs(entity, head.last_seq, 1);
-                self.note(source.clone(), &EntityIndex { runs, ..head });
-            }
         }
     }
 

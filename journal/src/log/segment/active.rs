@@ -1,6 +1,7 @@
 //! An unsealed segment: its file and its in-memory index.
 
 use std::{
+    collections::{BTreeMap, BTreeSet},
     io, iter,
     path::{Path, PathBuf},
     sync::{
@@ -25,6 +26,8 @@ const ZERO_BYTES: usize = 256 << 10;
 /// Number of entities copied per lock acquisition. This takes about 0.1 ms, during which writes
 /// wait.
 const ENTITIES_PER_LOCK: usize = 1024;
+/// Number of entities that [`Live::ordered`] returns at a time.
+const ORDERED_ENTITIES: usize = 64;
 
 /// A segment and its index, which covers only applied entries.
 pub(crate) struct Live {
@@ -39,6 +42,9 @@ pub(crate) struct Live {
     /// End offset of the durable frames.
     pub written: AtomicU64,
     pub index: Mutex<SegmentIndex>,
+    /// Each shard's entities by hash, with their numbers in [`SegmentIndex::entities`]. Readers
+    /// extend it when they need the order, so writes do not pay for it.
+    pub by_hash: Mutex<BTreeMap<ShardId, BTreeSet<(u64, u32)>>>,
 }
 
 impl Live {
@@ -79,7 +85,8 @@ impl Live {
         })?;
         let written = AtomicU64::new(start.len() as u64);
         let path = dir.join(name);
-        Ok(Live { id, path, file, salt, key, capacity, written, index: Mutex::default() })
+        let (index, by_hash) = Default::default();
+        Ok(Live { id, path, file, salt, key, capacity, written, index, by_hash })
     }
 
     pub(crate) fn framing(&self) -> Framing<'_> {
@@ -141,18 +148,55 @@ impl Live {
     /// Iterates over a shard's entities in this segment, in insertion order. The index is locked
     /// for one chunk of them at a time.
     pub(crate) fn entities(&self, shard: ShardId) -> impl Iterator<Item = EntityId> {
-        let mut from = 0;
+        self.entities_from(shard, 0).map(|(_, entity)| entity)
+    }
+
+    /// Like [`entities`](Self::entities), without the first `from`, and with their numbers.
+    fn entities_from(
+        &self,
+        shard: ShardId,
+        mut from: usize,
+    ) -> impl Iterator<Item = (u32, EntityId)> {
         let chunk = move || {
             let chunk: Vec<_> = self.with(|index| {
                 let known = index.shards.get(&shard).map_or(&[][..], |known| &known.entities);
                 let ids = index.entities.keys();
                 let next = known.iter().skip(from).take(ENTITIES_PER_LOCK);
-                next.map(|at| ids[*at as usize].clone()).collect()
+                next.map(|at| (*at, ids[*at as usize].clone())).collect()
             });
             from += chunk.len();
             (!chunk.is_empty()).then_some(chunk)
         };
         iter::from_fn(chunk).flatten()
+    }
+
+    /// Returns a shard's next entities whose hash is at least `least`, ordered by hash and id. They
+    /// are those among the segment's first `count` entities that `is_wanted` accepts. The result is
+    /// empty only at the end, and has all entities with its last hash.
+    pub(crate) fn ordered(
+        &self,
+        (shard, count): (ShardId, usize),
+        least: u64,
+        is_wanted: impl Fn(u64) -> bool,
+    ) -> Vec<(u64, EntityId)> {
+        let mut all = self.by_hash.lock().unwrap_or_else(PoisonError::into_inner);
+        let order = all.entry(shard).or_default();
+        order.extend(self.entities_from(shard, order.len()).map(|(at, id)| (id.hash64(), at)));
+        let mut rows: Vec<(u64, u32)> = Vec::new();
+        for (hash, at) in order.range((least, 0)..).copied() {
+            if rows.len() >= ORDERED_ENTITIES && rows.last().is_some_and(|last| last.0 != hash) {
+                break;
+            }
+            if (at as usize) < count && is_wanted(hash) {
+                rows.push((hash, at));
+            }
+        }
+        let mut found: Vec<_> = self.with(|index| {
+            let ids = index.entities.keys();
+            rows.iter().map(|(hash, at)| (*hash, ids[*at as usize].clone())).collect()
+        });
+        found.sort_unstable();
+        found
     }
 
     /// Returns up to `max` runs of an entity that contain events at or after `from`.
@@ -224,5 +268,36 @@ mod tests {
         let others: Vec<_> = entities.collect();
         assert_eq!(others, (1..=ENTITIES_PER_LOCK).map(id).collect::<Vec<_>>(), "each once");
         assert_eq!(live.entities(ShardId(1)).next(), None);
+    }
+
+    /// Cause: every seek collected and sorted all entities of a segment. Consequence: a scrub took
+    /// quadratic time, and most of a node's CPU. Fix: the segment keeps the order.
+    #[test]
+    fn paging_visits_each_entity_once() {
+        let (disk, dir) = (CrashDisk::default(), Path::new("/log"));
+        let live = Live::create(&disk, dir, 1, (5, 6), 16 << 10, None).expect("a segment");
+        let id = |n: usize| EntityId::new("order", &n.to_string()).expect("valid");
+        let note = |n: usize| {
+            live.with(|index| index.delete(&id(n), Seq(1), ShardId(0), Term(1), Position::ZERO));
+        };
+        (0..5_000).for_each(note);
+        let (visits, mut found) = (std::cell::Cell::new(0), Vec::<(u64, EntityId)>::new());
+        let visit = |_| {
+            visits.set(visits.get() + 1);
+            true
+        };
+        for later in 5_000.. {
+            let least = found.last().map_or(0, |(hash, _)| hash + 1);
+            let page = live.ordered((ShardId(0), 5_000), least, visit);
+            if page.is_empty() {
+                break;
+            }
+            assert!(page.len() <= ORDERED_ENTITIES);
+            found.extend(page);
+            note(later);
+        }
+        let mut expected: Vec<_> = (0..5_000).map(|n| (id(n).hash64(), id(n))).collect();
+        expected.sort();
+        assert_eq!((found, visits.get()), (expected, 5_000));
     }
 }

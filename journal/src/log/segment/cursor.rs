@@ -30,8 +30,8 @@ pub(crate) struct Cursor {
 impl Cursor {
     /// Creates a cursor at the first entity that passes the filter.
     pub(crate) fn new(sealed: Arc<Sealed>, filter: HashFilter) -> Result<Self, JournalError> {
-        let mut cursor = Self { sealed, filter, page: 0, rows: VecDeque::new(), front: None };
-        cursor.step()?;
+        let mut cursor = Self::unread(sealed, filter);
+        cursor.rewind()?;
         Ok(cursor)
     }
 
@@ -46,9 +46,8 @@ impl Cursor {
     }
 
     /// Creates a cursor after the last entity, without reading the file.
-    pub(crate) fn at_end(sealed: Arc<Sealed>) -> Self {
+    pub(crate) fn unread(sealed: Arc<Sealed>, filter: HashFilter) -> Self {
         let page = sealed.trailer.pages;
-        let filter = Box::new(|_| false);
         Self { sealed, filter, page, rows: VecDeque::new(), front: None }
     }
 
@@ -84,7 +83,7 @@ impl Cursor {
         let page = self.sealed.first_page_reaching(hash, ReadMode::Blocking);
         self.page = page.map_err(ReadMiss::into_error)?.unwrap_or(self.sealed.trailer.pages);
         self.rows.clear();
-        self.step()?;
+        self.step_from(hash)?;
         while self.front().is_some_and(|front| front < (hash, entity)) {
             self.step()?;
         }
@@ -92,6 +91,11 @@ impl Cursor {
     }
 
     fn step(&mut self) -> Result<(), JournalError> {
+        self.step_from(0)
+    }
+
+    /// Moves to the next entity whose hash is at least `least`.
+    fn step_from(&mut self, least: u64) -> Result<(), JournalError> {
         self.front = None;
         while self.front.is_none() {
             let Some((hash, offset)) = self.rows.pop_front() else {
@@ -103,7 +107,7 @@ impl Cursor {
                 self.page += 1;
                 continue;
             };
-            if (self.filter)(hash) {
+            if hash >= least && (self.filter)(hash) {
                 let found = self.sealed.entity_at(offset, ReadMode::Blocking);
                 let (entity, index) = found.map_err(ReadMiss::into_error)?;
                 self.front = Some((hash, entity, index));

@@ -12,6 +12,7 @@ use std::{
 
 use super::{
     active::Live,
+    entity_filter::EntityFilter,
     erased::{Erased, RegisterRuns},
     footer::{Base, ShardRow},
     head_cache::CachedHead,
@@ -137,6 +138,10 @@ pub(crate) struct FileSet {
     pub live: Vec<Arc<Live>>,
     /// All files, oldest first.
     chain: Vec<Source>,
+    /// The filter over the entities of the sealed files that are [marked](Sealed::is_filtered).
+    pub filter: Option<Arc<EntityFilter>>,
+    /// The indexes of all other files in the chain.
+    unfiltered: Vec<usize>,
     /// Where the data of each replaced shard starts.
     floors: BTreeMap<ShardId, Floor>,
     map: ShardMap,
@@ -161,6 +166,11 @@ impl FileSet {
         let sealed = self.sealed.iter().cloned().map(Source::Sealed);
         self.chain = sealed.chain(self.live.iter().cloned().map(Source::Live)).collect();
         self.chain.sort_by_key(Source::first_segment);
+        let is_unfiltered = |at: &usize| match &self.chain[*at] {
+            Source::Live(_) => true,
+            Source::Sealed(sealed) => !sealed.is_filtered.load(Ordering::Relaxed),
+        };
+        self.unfiltered = (0..self.chain.len()).filter(is_unfiltered).collect();
         self.floors.clear();
         for (at, source) in self.chain.iter().enumerate() {
             let Source::Sealed(sealed) = source else { continue };
@@ -196,10 +206,17 @@ impl FileSet {
         &self.chain[self.floors.get(&self.holder(shard)).map_or(0, |floor| floor.first)..]
     }
 
-    /// Returns the files that are valid for an entity, oldest first.
-    fn of_entity(&self, entity: &EntityId) -> &[Source] {
+    /// Returns the valid files that may have an entity, newest first.
+    fn of_entity(&self, entity: &EntityId) -> impl Iterator<Item = &Source> {
         // Usually no shard has been replaced, so the hash is not needed.
-        if self.floors.is_empty() { &self.chain } else { self.of(self.map.of(entity)) }
+        let valid = if self.floors.is_empty() { &self.chain } else { self.of(self.map.of(entity)) };
+        let first = self.chain.len() - valid.len();
+        let (all, few) = match &self.filter {
+            Some(filter) if !filter.may_have(entity.hash64()) => (&[][..], &self.unfiltered[..]),
+            _ => (valid, &[][..]),
+        };
+        let few = few.iter().rev().take_while(move |at| **at >= first);
+        all.iter().rev().chain(few.map(|at| &self.chain[*at]))
     }
 
     /// Returns whether a file after segment `after` replaces the shard, which makes its data in
@@ -340,7 +357,7 @@ impl FileSet {
     ) -> Result<EntitySources, ReadMiss> {
         let mut head = Head::default();
         let mut sources = Vec::new();
-        for source in self.of_entity(entity).iter().rev() {
+        for source in self.of_entity(entity) {
             let Some((first, known)) = source.head(entity, access)? else { continue };
             head.last_seq = head.last_seq.max(known.last_seq);
             head.deleted_to = head.deleted_to.max(known.deleted_to.unwrap_or_default());
@@ -388,7 +405,7 @@ impl FileSet {
         after: Seq,
         to: Seq,
     ) -> Result<(), ReadMiss> {
-        for source in self.of_entity(entity).iter().rev() {
+        for source in self.of_entity(entity) {
             let Some((first, known)) = source.head(entity, ReadMode::Blocking)? else { continue };
             if let Source::Sealed(sealed) = source {
                 sealed.dead.fetch_add(known.events_between(after, to), Ordering::Relaxed);
@@ -422,7 +439,7 @@ impl FileSet {
         let newer = |source: &&Source| source.last_segment() > after;
         // Search from newest to oldest, because each deletion extends further than all earlier
         // ones.
-        for source in self.of_entity(entity).iter().rev().take_while(newer) {
+        for source in self.of_entity(entity).take_while(newer) {
             if let Some(to) = source.deleted_by(entity, upto)? {
                 return Ok(Some(to));
             }
@@ -498,7 +515,8 @@ impl Files {
     /// Creates an empty set for a log with these shards.
     pub(crate) fn new(shards: impl Into<ShardMap>) -> Self {
         let (sealed, live, chain, floors, erased) = Default::default();
-        let mut set = FileSet { sealed, live, chain, floors, map: shards.into(), erased };
+        let (map, filter, unfiltered) = (shards.into(), None, Vec::new());
+        let mut set = FileSet { sealed, live, chain, filter, unfiltered, floors, map, erased };
         set.arrange();
         Self { current: RwLock::new(Arc::new(set)) }
     }

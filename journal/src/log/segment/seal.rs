@@ -306,7 +306,7 @@ pub(crate) fn current_entities(
 ) -> Result<Cursor, JournalError> {
     let is_replaced = |shard| set.replaced_after(shard, sealed.header.last);
     if set.shards_in(&Source::Sealed(sealed.clone())).all(is_replaced) {
-        return Ok(Cursor::at_end(sealed.clone()));
+        return Ok(Cursor::unread(sealed.clone(), Box::new(|_| false)));
     }
     let map = set.map().clone();
     let replaced: Vec<bool> = map.shards().map(is_replaced).collect();

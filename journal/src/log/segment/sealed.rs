@@ -81,6 +81,11 @@ pub(crate) struct Sealed {
     pub dead: AtomicU64,
     /// Whether `dead` includes deletions from before the file was opened.
     pub counted: AtomicBool,
+    /// Whether the file's entities are in the [filter](super::file_set::FileSet::filter) of the
+    /// current set. It changes only together with that set.
+    pub is_filtered: AtomicBool,
+    /// Whether there has been an attempt to add them.
+    pub was_offered: AtomicBool,
     /// The same as `file`, if the file is [tiered](super::tier). `len` is then its local part's.
     pub objects: Option<Arc<Objects>>,
     /// The key of the newest event's time, once it has been read.
@@ -143,6 +148,8 @@ impl Sealed {
             master: None,
             dead: AtomicU64::new(0),
             counted: AtomicBool::new(false),
+            is_filtered: AtomicBool::new(false),
+            was_offered: AtomicBool::new(false),
             objects: None,
             newest: OnceLock::new(),
         };

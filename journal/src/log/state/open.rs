@@ -227,7 +227,8 @@ fn open_file(
     let start = Framing { salt, key: key.as_ref() }.start();
     let written = AtomicU64::new(start);
     let index = Mutex::default();
-    Ok(FoundFile::Segment(Live { id, path, file, salt, key, capacity, written, index }))
+    let by_hash = Default::default();
+    Ok(FoundFile::Segment(Live { id, path, file, salt, key, capacity, written, index, by_hash }))
 }
 
 /// Checks that the files which are no longer in the set are durably gone. `matters` selects files by

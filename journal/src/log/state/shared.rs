@@ -46,7 +46,12 @@ use crate::{
 /// keeps megabytes in the allocator, and takes processor time from commands.
 const MAX_PAGE_READS: usize = 4;
 
-/// How long a checkpoint installation waits for the next segment.
+/// How many microseconds per second all background work together may take while the log is busy.
+const BACKGROUND_SHARE: u64 = 250_000;
+/// The most that one step of background work is charged for, so that a stall does not stop the rest.
+const MAX_CHARGE: Duration = Duration::from_secs(1);
+
+/// How long a checkpoint installation or a purge waits for the next segment.
 const SEGMENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Callback that reports whether a write became durable. It runs on the writer, so it must be fast.
@@ -133,7 +138,9 @@ pub(crate) struct LogContext {
     /// Rate limit for checkpoints sent to other replicas.
     pub copying: Throttle,
     /// Rate limit for the scrub's reads.
-    pub scrubbing: Throttle,
+    scrubbing: Throttle,
+    /// Limit for the time of all background work, in microseconds.
+    background: Throttle,
     /// The files in which the scrub found damage.
     pub condemned: CondemnedFiles,
     pub purge: PurgeWork,
@@ -195,6 +202,7 @@ impl LogContext {
         Self {
             copying: Throttle::new(config.copy_bytes_per_s),
             scrubbing: Throttle::new(config.scrub_bytes_per_s),
+            background: Throttle::new(BACKGROUND_SHARE),
             condemned: CondemnedFiles::default(),
             purge: PurgeWork::default(),
             map: SharedShardMap::new(files.now().map()),
@@ -262,6 +270,24 @@ impl LogContext {
             return Ok(());
         };
         Err(JournalError::Unavailable { shard, reason: reason.into() })
+    }
+
+    /// Charges the node's budget for a step of background work, and returns how long to pause.
+    /// Elapsed time covers both the CPU and the disk, and is longer when commands contend for them.
+    /// An idle log has no limit.
+    pub(crate) fn rest_after(&self, worked: Duration) -> Duration {
+        match self.sync_latency.is_busy() {
+            true => self.background.turn(worked.min(MAX_CHARGE).as_micros() as usize),
+            false => Duration::ZERO,
+        }
+    }
+
+    /// Returns how long the scrub pauses after a step that has read `bytes`.
+    pub(crate) fn rest_after_scrub(&self, bytes: usize, worked: Duration) -> Duration {
+        match self.config.scrub_bytes_per_s {
+            0 => Duration::ZERO,
+            _ => self.scrubbing.turn(bytes).max(self.rest_after(worked)),
+        }
     }
 
     /// Returns the bytes of a segment reserved for votes and markers while no next segment is

@@ -10,6 +10,9 @@ const MEASUREMENT_TTL: Duration = Duration::from_secs(10);
 /// commit has then been waiting long enough itself, so a slow disk is reported without gaps.
 const SLOW: Duration = Duration::from_secs(1);
 
+/// How long a log counts as busy after a group commit.
+const BUSY_FOR: Duration = Duration::from_millis(10);
+
 /// The sync latency of a log.
 #[derive(Debug, Default)]
 pub(crate) struct SyncLatency(Mutex<Measured>);
@@ -48,6 +51,12 @@ impl SyncLatency {
         measured.since = more().then_some(now);
     }
 
+    /// Returns whether a write is pending, or has just become durable.
+    pub(crate) fn is_busy(&self) -> bool {
+        let measured = self.lock();
+        measured.since.is_some() || measured.ended.is_some_and(|it| it.elapsed() < BUSY_FOR)
+    }
+
     /// Returns the greater of the current wait and the recent latency, in milliseconds.
     pub(crate) fn delay_ms(&self) -> u64 {
         let measured = self.lock();
@@ -56,7 +65,12 @@ impl SyncLatency {
             Some(age) if age < 2 * SLOW && measured.last >= SLOW => {
                 measured.recent_ms.max(measured.last.as_millis() as u64)
             }
-            Some(age) if age < MEASUREMENT_TTL => measured.recent_ms,
+            Some(age) if age < MEASUREMENT_TTL && measured.recent_ms >= SLOW.as_millis() as u64 => {
+                measured.recent_ms
+            }
+            // A shorter latency counts only while it lasts, so that one stall is not reported for
+            // seconds on a log that gets few writes.
+            Some(age) if age < 2 * SLOW => measured.recent_ms.min(measured.last.as_millis() as u64),
             _ => 0,
         };
         waits.max(recent_ms)
@@ -84,7 +98,7 @@ mod tests {
         let (sync_latency, took) = (SyncLatency::default(), Duration::from_millis(1_500));
         commit(&sync_latency, took, false).await;
         advance(2 * SLOW).await;
-        assert_eq!(sync_latency.delay_ms(), 375);
+        assert_eq!(sync_latency.delay_ms(), 0);
         commit(&sync_latency, took, true).await;
         for _ in 0..15 {
             assert_eq!(sync_latency.delay_ms(), 1_500);
@@ -103,9 +117,7 @@ mod tests {
         advance(Duration::from_millis(100)).await;
         sync_latency.commit_finished(|| false);
         assert_eq!(sync_latency.delay_ms(), 200, "a quarter of 800 ms");
-        for _ in 0..20 {
-            commit(&sync_latency, Duration::from_millis(2), false).await;
-        }
+        commit(&sync_latency, Duration::from_millis(2), false).await;
         assert!(sync_latency.delay_ms() < 4, "{}", sync_latency.delay_ms());
         // Another slow write, and then the log goes idle.
         commit(&sync_latency, Duration::from_millis(8_000), false).await;

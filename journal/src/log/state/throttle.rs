@@ -8,7 +8,8 @@ use tokio::time::{Duration, Instant};
 /// is longer than a chunk's time slot.
 const SLACK: Duration = Duration::from_millis(20);
 
-/// Limits the combined rate of a node's checkpoint transfers, or of its scrub's reads.
+/// Limits the combined rate of a node's checkpoint transfers or of its scrub's reads. With
+/// microseconds in place of bytes, it limits a share of time.
 #[derive(Debug)]
 pub(crate) struct Throttle {
     /// 0 means unlimited.

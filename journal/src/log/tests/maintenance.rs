@@ -571,3 +571,73 @@ async fn tail_stops_looking_for_deletions_of_kinds_that_have_none() {
     let reads = disk.reads() - before;
     assert!(reads < 5 * FILES * 20, "{reads} reads");
 }
+
+/// Returns a log with `files` sealed files, each with `each` entities of its own.
+async fn log_with_files(disk: &CrashDisk, files: u64, each: u64) -> Probe {
+    let config = LogConfig { shards: 1, merged_bytes: 0, segment_bytes: 1 << 16, ..config() };
+    let log = Probe::open(config, env(disk, 1)).await.unwrap();
+    log.members(ShardId(0), "members".into()).await.unwrap();
+    let epoch = log.claim(ShardId(0)).await.unwrap();
+    for n in 0..files * each {
+        let batch = new_batch(order(n), 0, vec![NewEvent::new("placed", 1, "")]);
+        log.write(&AppendBatch { epoch, ..batch }).await.unwrap();
+        if (n + 1) % each == 0 {
+            log.maintain().await.unwrap();
+        }
+    }
+    log
+}
+
+fn order(n: u64) -> EntityId {
+    EntityId::new("order", &n.to_string()).unwrap()
+}
+
+/// A lookup that read every file would allow only a few hundred new entities a second in a large log.
+#[tokio::test(start_paused = true)]
+async fn new_entities_are_looked_up_without_reading_the_files() {
+    let disk = CrashDisk::default();
+    let log = log_with_files(&disk, 40, 10).await;
+    let before = disk.reads();
+    for n in 400..1_400 {
+        assert_eq!(log.head(&order(n)).await.unwrap().last_seq, Seq::ZERO);
+    }
+    let reads = disk.reads() - before;
+    assert!(reads < 1_000, "{reads} reads for 1,000 entities and 40 files");
+    for n in 0..400 {
+        assert_eq!(log.head(&order(n)).await.unwrap().last_seq, Seq(1), "entity {n}");
+    }
+}
+
+/// Each range of a scrub and each page of a listing begins with a seek.
+#[tokio::test(start_paused = true)]
+async fn seek_reads_no_entities_before_its_target() {
+    let disk = CrashDisk::default();
+    let log = log_with_files(&disk, 3, 100).await;
+    let mut image = log.image(ShardId(0), log.applied(ShardId(0)).unwrap()).await.unwrap();
+    let target = sealed_file::entities(0..300).swap_remove(250);
+    let before = disk.reads();
+    image.seek(&crate::log::format::chunk::ImageCursor::Entity(target).encode()).unwrap();
+    let reads = disk.reads() - before;
+    assert!(reads <= 3 * 4, "{reads} reads for 3 files");
+}
+
+#[tokio::test(start_paused = true)]
+async fn background_work_gets_a_quarter_of_a_busy_log_and_all_of_an_idle_one() {
+    let fixture = Fixture::new(0).await;
+    let (shared, step) = (fixture.log.shared(), Duration::from_millis(5));
+    let work = async |is_busy: bool| {
+        for _ in 0..100 {
+            sleep(step).await;
+            if is_busy {
+                shared.sync_latency.write_queued();
+            }
+            sleep(shared.rest_after(step)).await;
+        }
+    };
+    sleep(Duration::from_secs(1)).await;
+    for (is_busy, expected_ms) in [(false, 500..700), (true, 3_900..4_100)] {
+        let began = Instant::now();
+        tokio::join!(work(is_busy), work(is_busy));
+        assert!(expected_ms.contains(&began.elapsed().as_millis()), "{:?}", began.elapsed());
+    }
+}

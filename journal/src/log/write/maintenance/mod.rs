@@ -2,6 +2,8 @@
 //! compacts away deleted events. It runs concurrently with reads and appends, and never changes
 //! what they see.
 
+mod filter;
+mod pace;
 mod purge;
 mod rekey;
 mod rewrite;
@@ -149,7 +151,7 @@ impl Maintenance {
         loop {
             let spare = self.prepare();
             let mut sealed = self.seal_all();
-            while self.count_dead() {
+            while self.filter_file() || self.count_dead() {
                 sealed = sealed.and_then(|()| self.seal_all());
             }
             if self.shared.is_stopped() {

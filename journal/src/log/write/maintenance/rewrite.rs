@@ -117,7 +117,7 @@ impl Maintenance {
         };
         let Some(live) = set.sealable(may) else { return Ok(false) };
         let marked = self.shared.marked();
-        let sealed = self.sealing(&set, &marked, &|| self.is_stopped()).segment(live);
+        let sealed = self.sealing(&set, &marked, &self.paced()).segment(live);
         let sealed = match sealed {
             Err(error) if self.damages.record(&set, &[&live.path], &error) => return Ok(false),
             sealed => sealed?,
@@ -132,7 +132,7 @@ impl Maintenance {
     }
 
     /// Seals segments while too many are unsealed, and asks the groups to release the next ones.
-    fn seal_due(&self) -> Result<(), JournalError> {
+    pub(super) fn seal_due(&self) -> Result<(), JournalError> {
         self.request_release_periodically();
         let allowed = self.shared.config.unsealed_segments;
         while self.shared.sealing_is_due(allowed)
@@ -255,6 +255,8 @@ impl Maintenance {
         // appends.
         let checks = Cell::new(0_u64);
         let seals = Cell::new(true);
+        // With a tier, the next move waits for this rewrite, and the local budget for that move.
+        let paced = self.shared.config.tier.url.is_empty().then(|| self.paced());
         let stopped = || {
             if seals.get() && checks.get().is_multiple_of(SEAL_EVERY) {
                 // A failed seal is retried after the merge.
@@ -263,7 +265,7 @@ impl Maintenance {
                 while inputs[0].objects.is_some() && matches!(self.move_out(), Ok(true)) {}
             }
             checks.set(checks.get() + 1);
-            self.is_stopped()
+            paced.as_ref().map_or_else(|| self.is_stopped(), |is_stopped| is_stopped())
         };
         let tiered_bytes = (place == Place::Store).then(|| inputs.iter().map(|it| it.size()).sum());
         let merged = Sealing { tiered_bytes, ..self.sealing(set, &marked, &stopped) }.merge(inputs);
