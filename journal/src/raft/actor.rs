@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use openraft::{ServerState, async_runtime::watch::WatchReceiver};
+use openraft::{ServerState, async_runtime::watch::WatchReceiver, metrics::RaftServerMetrics};
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::{sync::mpsc, task::AbortHandle, time::Instant};
 
@@ -16,7 +16,9 @@ use super::{
     recovery_query,
     registry::ReplicaRegistry,
     replica::{Replica, ReplicaParts},
+    runtime::Receiver,
     status::{GroupStatus, Role},
+    types::Group,
     wire::Beat,
 };
 use crate::{
@@ -31,6 +33,24 @@ const IDLE_HEARTBEATS: u32 = 20;
 
 /// How long followers have to apply a split before they need checkpoints.
 const SPLIT_PURGE_DELAY: Duration = Duration::from_secs(3);
+
+/// Waits until the engine's role, leader or members differ from `seen`, and returns `false` if it
+/// stops. Every request of a leader changes the metrics, which matters only to a sleeping replica.
+async fn role_changed(
+    changes: &mut Receiver<RaftServerMetrics<Group>>,
+    seen: &RaftServerMetrics<Group>,
+    is_asleep: bool,
+) -> bool {
+    while changes.changed().await.is_ok() {
+        let mut now = changes.borrow_watched().clone();
+        let is_first_contact = seen.last_leader_contact.is_none();
+        now.last_leader_contact.clone_from(&seen.last_leader_contact);
+        if is_asleep || is_first_contact || now != *seen {
+            return true;
+        }
+    }
+    false
+}
 
 /// Background tasks around the engine.
 impl Replica {
@@ -76,6 +96,7 @@ impl Replica {
             // which is itself such a change.
             let awaiting_quorum_ack = all_metrics.borrow_watched().last_quorum_acked.is_none()
                 && status.voters.contains(&self.me());
+            let seen = changes.borrow_watched().clone();
             let complete = self.is_complete();
             let ownership = self.ownership(complete);
             let overlap = self.overlap();
@@ -118,7 +139,7 @@ impl Replica {
             }
             let changed = tokio::select! {
                 biased;
-                changed = changes.changed() => changed.is_ok(),
+                changed = role_changed(&mut changes, &seen, is_asleep) => changed,
                 () = self.term_applied.notified(), if !complete => true,
                 () = self.membership_check.leader_changed.notified() => true,
                 () = self.lease.next_ack(), if waiting_to_serve => true,
