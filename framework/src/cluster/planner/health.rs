@@ -27,6 +27,9 @@ use crate::cluster::model::{
 /// The log latency that counts as a symptom. A disk that takes 1 s to sync delays everything,
 /// whereas elections and heartbeats work on a scale of 150 ms.
 const DELAY_MS: u64 = 1_000;
+/// A lower latency is a symptom from this value on, if it is also [`SLOWER`] times the others'.
+const RELATIVE_DELAY_MS: u64 = 30;
+const SLOWER: u64 = 8;
 /// How long symptoms must persist without interruption. Ten times an election, so that problems
 /// that an election resolves are not handled twice.
 const HOLD_MS: u64 = 5_000;
@@ -129,12 +132,22 @@ fn symptom(view: &View, member: Member) -> Option<String> {
         return Some("its disk is full".to_owned());
     }
     let delay_ms = about.map_or(0, |about| about.log_delay_ms);
-    if delay_ms >= DELAY_MS {
+    if delay_ms >= DELAY_MS || (delay_ms >= RELATIVE_DELAY_MS && is_slowest(view, member, delay_ms))
+    {
         return Some("its log is slow".to_owned());
     }
     let (reach, miss) = seen(view, member);
     // A single broken link does not show which side is at fault.
     (reach.len() < miss.len()).then(|| "few other members can reach it".to_owned())
+}
+
+/// Returns whether a member's log is much slower than those of most other members that are up.
+fn is_slowest(view: &View, member: Member, delay_ms: u64) -> bool {
+    let others = view.about.iter().filter(|(it, _)| **it != member && view.up.contains_key(it));
+    let (faster, similar): (Vec<_>, Vec<_>) =
+        others.partition(|(_, about)| about.log_delay_ms.saturating_mul(SLOWER) <= delay_ms);
+    // The others need a quorum without it, or its disk delays their commits just as much.
+    faster.len() > similar.len() + 1
 }
 
 #[cfg(test)]
@@ -222,6 +235,20 @@ mod tests {
         fixture.slow(2, 3);
         assert_eq!(fixture.after(29_000), [m(2)], "a brief recovery does not justify a transfer");
         assert_eq!(fixture.after(1_600), []);
+    }
+
+    #[test]
+    fn log_is_slow_if_it_is_much_slower_than_the_others() {
+        let flagged = |delays: &[u64]| {
+            let mut fixture = Fixture::of(delays.len() as u32);
+            (1..).zip(delays).for_each(|(node, delay_ms)| fixture.slow(node, *delay_ms));
+            fixture.after(6_000)
+        };
+        assert_eq!(flagged(&[2, 100, 5]), [m(2)]);
+        assert_eq!(flagged(&[2, 100, 5, 200, 1]), [m(2), m(4)]);
+        assert_eq!(flagged(&[0, 20, 0]), [], "it is fast enough");
+        assert_eq!(flagged(&[40, 100, 30]), [], "all disks are slow");
+        assert_eq!(flagged(&[2, 100, 50]), [], "every quorum has a slow disk");
     }
 
     /// Cause: a disk that is slow for 6 s and fast for 31 s. Consequence without growing
