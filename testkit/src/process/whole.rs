@@ -25,6 +25,11 @@ pub trait Application: Send + Sync + 'static {
     /// Registers the application's entity kinds, singletons and so on.
     fn register(&self, builder: NodeBuilder) -> NodeBuilder;
 
+    /// Returns the node's environment. Defaults to that of production.
+    fn env(&self) -> Env {
+        Env::production()
+    }
+
     /// Handles a request that arrived as [`Request::Own`].
     fn handle(
         self: Arc<Self>,
@@ -59,8 +64,8 @@ async fn start(config: NodeConfig, application: &dyn Application) -> Result<Whol
     let data = config.dir.clone();
     let config = configuration(&config)?;
     let cluster = match bootstrap {
-        true => Cluster::bootstrap(config, Env::production()).await?,
-        false => Cluster::start(config, Env::production()).await?,
+        true => Cluster::bootstrap(config, application.env()).await?,
+        false => Cluster::start(config, application.env()).await?,
     };
     let builder = duractor::Node::builder(data).cluster(&cluster);
     let node = application.register(builder).start().await?;
@@ -70,6 +75,7 @@ async fn start(config: NodeConfig, application: &dyn Application) -> Result<Whol
 fn configuration(config: &NodeConfig) -> Result<Config, Failure> {
     let text = |path: &std::path::Path| path.display().to_string();
     let mut loader = Loader::new()
+        .environment()
         .set("node.number", config.me.node.0.to_string())
         .set("node.data_dir", text(&config.dir))
         .set("cluster.name", config.cluster.clone())

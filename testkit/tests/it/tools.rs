@@ -440,6 +440,15 @@ mod slow {
 
     #[test]
     #[ignore = "slow; .ci/full runs it"]
+    fn steady() {
+        let line = "steady --seconds 3 --window-seconds 0.5 --entities 50 --callers 6";
+        let results = bench(line, 7, "nodes errors");
+        assert!(results[0]["rss_mb"].as_f64() > Some(0.0), "{results:?}");
+        assert!(results[6]["last_over_first"].as_f64() > Some(0.0), "{results:?}");
+    }
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
     fn watchers() {
         let line = "commands --entities 200 --callers 4 --watchers 30 --seconds 0.2";
         let results = bench(line, 4, "nodes");

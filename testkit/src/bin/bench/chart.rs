@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::{
     cli::Chart,
-    draw::{Series, Text, bars, lines},
+    draw::{Series, Text, bars, lines, timeline},
     prelude::*,
 };
 
@@ -22,6 +22,8 @@ struct Picture {
 enum Shape {
     /// The x and y fields, each with its axis label.
     Lines((&'static str, &'static str), (&'static str, &'static str)),
+    /// The field of the time, and the fields that get a panel each, all with their labels.
+    Timeline((&'static str, &'static str), &'static [(&'static str, &'static str)]),
     /// A unit, and the fields in that unit with their labels.
     Bars(&'static str, &'static [(&'static str, &'static str)]),
 }
@@ -57,6 +59,21 @@ const PICTURES: &[Picture] = &[
         bench: "commands",
         shape: Shape::Lines(CALLERS, ("commands_per_s", "writes/s")),
         of: commands_label,
+    },
+    Picture {
+        name: "steady",
+        title: "A default cluster over time",
+        bench: "steady",
+        shape: Shape::Timeline(
+            ("minute", "minutes"),
+            &[
+                ("commands_per_s", "commands/s"),
+                ("p99_ms", "p99, ms"),
+                ("rss_mb", "memory, MB"),
+                ("log_mb", "log, MB"),
+            ],
+        ),
+        of: |_| String::new(),
     },
     Picture {
         name: "replay",
@@ -196,20 +213,22 @@ impl Picture {
         match self.shape {
             _ if series.is_empty() => Ok(None),
             Shape::Lines(x, y) => lines(&text, (x.1, y.1), &series).map(Some),
+            Shape::Timeline(x, _) => timeline(&text, x.1, &series).map(Some),
             Shape::Bars(unit, _) => bars(&text, unit, &series).map(Some),
         }
     }
 
     fn add(&self, row: &Value, series: &mut Vec<Series>) {
         let number = |field: &str| row[field].as_f64().unwrap_or_default();
+        let mut extend = |name: String, point| match series.iter_mut().find(|it| it.name == name) {
+            Some(one) => one.points.push(point),
+            None => series.push(Series { name, points: vec![point] }),
+        };
         match self.shape {
-            Shape::Lines(x, _) if row[x.0].is_null() => {}
-            Shape::Lines(x, y) => {
-                let (name, point) = ((self.of)(row), (number(x.0), number(y.0)));
-                match series.iter_mut().find(|one| one.name == name) {
-                    Some(one) => one.points.push(point),
-                    None => series.push(Series { name, points: vec![point] }),
-                }
+            Shape::Lines(x, _) | Shape::Timeline(x, _) if row[x.0].is_null() => {}
+            Shape::Lines(x, y) => extend((self.of)(row), (number(x.0), number(y.0))),
+            Shape::Timeline(x, panels) => {
+                panels.iter().for_each(|y| extend(y.1.into(), (number(x.0), number(y.0))));
             }
             Shape::Bars(_, fields) => {
                 for (i, (field, words)) in fields.iter().enumerate() {

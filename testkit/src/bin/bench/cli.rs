@@ -56,6 +56,7 @@ pub(crate) enum Benchmark {
     Open(Open),
     Soak(Soak),
     Commands(Commands),
+    Steady(Steady),
     Compare(Compare),
     Failover(Failover),
     Handoff(Handoff),
@@ -171,6 +172,8 @@ pub(crate) struct GroupArgs {
 /// Each value of `--during` adds a result in which commands start at half of the peak rate,
 /// whether or not earlier ones have a reply. Latency then counts from the scheduled start, and
 /// includes up to 2 ms for the timer. `elections` counts the shards whose term has changed.
+///
+/// The nodes read `DURACTOR_*` variables, so an experiment with a setting needs no rebuild.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Commands {
     /// Number of concurrent callers on all nodes together. Each value produces one result.
@@ -197,9 +200,43 @@ pub(crate) struct Commands {
     /// request within 45 seconds, so use `--seconds 45` to include that cost.
     #[arg(long, value_parser = count)]
     pub watchers: Option<usize>,
+    /// Also let commands start at this multiple of the peak rate. `kept` is the rate of those that
+    /// succeed, relative to the peak.
+    #[arg(long, value_parser = count)]
+    pub overload: Option<usize>,
+    /// At the end, add this many milliseconds to each sync of one node, wait 15 seconds, and repeat
+    /// the last number of callers. `kept` is relative to the rate before.
+    #[arg(long)]
+    pub slow_sync_ms: Option<u64>,
     /// Duration of each measurement, in seconds. An operation that takes longer extends it.
     #[arg(long, default_value_t = 5.0, value_parser = seconds)]
     pub seconds: f64,
+    #[command(flatten)]
+    pub groups: GroupArgs,
+}
+
+/// A default cluster over a long time: its rate, latency, memory and disk space.
+///
+/// The cluster is that of `commands --features backups --keys mixed`, with a snapshot every 100
+/// events. It seals and merges files as they fill, and begins a scrub after a minute. A full backup
+/// starts after 40% of the time, and an erasure after 60%.
+///
+/// Each window produces one result, with the largest node's `rss_mb` and `log_mb`. The last result
+/// has the rate of the last sixth over that of the first, and the worst window over the median.
+#[derive(Debug, Args)]
+pub(crate) struct Steady {
+    /// Duration of the load, in seconds.
+    #[arg(long, default_value_t = 1800.0, value_parser = seconds)]
+    pub seconds: f64,
+    /// Duration of each window, in seconds.
+    #[arg(long, default_value_t = 10.0, value_parser = seconds)]
+    pub window_seconds: f64,
+    /// Number of concurrent callers on all nodes together.
+    #[arg(long, default_value_t = 240, value_parser = count)]
+    pub callers: usize,
+    /// Number of hot entities.
+    #[arg(long, default_value_t = 10_000, value_parser = count)]
+    pub entities: usize,
     #[command(flatten)]
     pub groups: GroupArgs,
 }
@@ -235,6 +272,11 @@ pub(crate) enum Keys {
     Uniform,
     /// The share of an entity falls with its rank to the power of 0.99.
     Zipf,
+    /// Every command goes to a new entity.
+    New,
+    /// A fifth of the commands go to new entities, a fifth to any of those that were once new, and
+    /// the rest to the `--entities`. Every command has a request id.
+    Mixed,
 }
 
 /// The optional features of a cluster.

@@ -102,6 +102,38 @@ pub(crate) fn lines(text: &Text, axes: (&str, &str), series: &[Series]) -> Resul
     Ok(svg)
 }
 
+/// Draws one panel per series over the same time axis. All axes are linear, and start at zero.
+pub(crate) fn timeline(text: &Text, time: &str, series: &[Series]) -> Result<String, Failure> {
+    let mut svg = String::new();
+    let area = frame(&mut svg, 140 * series.len() as u32, text)?;
+    for ((one, panel), color) in series.iter().zip(area.split_evenly((series.len(), 1))).zip(COLORS)
+    {
+        let points = || one.points.iter().copied();
+        let (x, y) =
+            points().fold((0.01_f64, 1.0_f64), |most, it| (most.0.max(it.0), most.1.max(it.1)));
+        let mut chart = ChartBuilder::on(&panel)
+            .x_label_area_size(36)
+            .y_label_area_size(72)
+            .build_cartesian_2d(0.0..x, 0.0..y * 1.1)?;
+        chart
+            .configure_mesh()
+            .bold_line_style(FAINT)
+            .light_line_style(TRANSPARENT)
+            .axis_style(INK)
+            .label_style(font(13))
+            .y_labels(4)
+            .y_desc(&one.name)
+            .x_desc(if series.last().is_some_and(|it| it.name == one.name) { time } else { "" })
+            .x_label_formatter(&|x| short(*x))
+            .y_label_formatter(&|y| short(*y))
+            .draw()?;
+        chart.draw_series(LineSeries::new(points(), color.stroke_width(2)))?;
+    }
+    area.present()?;
+    drop(area);
+    Ok(svg)
+}
+
 /// Draws horizontal bars starting at zero, each with its label and value.
 pub(crate) fn bars(text: &Text, unit: &str, series: &[Series]) -> Result<String, Failure> {
     let mut svg = String::new();

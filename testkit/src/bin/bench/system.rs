@@ -40,25 +40,30 @@ pub(crate) fn machine() -> io::Result<Row> {
 
 /// Returns this process's resident memory in bytes.
 pub(crate) fn rss_bytes() -> io::Result<u64> {
+    rss_bytes_of(process::id())
+}
+
+/// Returns the resident memory of the process with the given id, in bytes.
+pub(crate) fn rss_bytes_of(process: u32) -> io::Result<u64> {
     match cfg!(target_os = "linux") {
-        true => status_bytes("VmRSS:"),
-        false => Ok(ps(process::id(), "rss=")? as u64 * 1024),
+        true => status_bytes(process, "VmRSS:"),
+        false => Ok(ps(process, "rss=")? as u64 * 1024),
     }
 }
 
 /// Returns the highest resident memory that this process has had, in bytes.
 pub(crate) fn peak_rss_bytes() -> io::Result<u64> {
     match cfg!(target_os = "linux") {
-        true => status_bytes("VmHWM:"),
+        true => status_bytes(process::id(), "VmHWM:"),
         false => Err(io::Error::other("measuring peak memory needs Linux")),
     }
 }
 
-fn status_bytes(label: &str) -> io::Result<u64> {
-    let status = fs::read_to_string("/proc/self/status")?;
+fn status_bytes(process: u32, label: &str) -> io::Result<u64> {
+    let status = fs::read_to_string(format!("/proc/{process}/status"))?;
     let line = status.lines().find_map(|line| line.strip_prefix(label));
     let kib = line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
-    Ok(1024 * kib.ok_or_else(|| io::Error::other("unexpected format of /proc/self/status"))?)
+    Ok(1024 * kib.ok_or_else(|| io::Error::other("unexpected format of /proc/PID/status"))?)
 }
 
 /// Returns a column of `ps`. A time, such as `2:03.50`, is converted to seconds.

@@ -18,24 +18,26 @@ use crate::{
 pub(super) const NODES: u32 = 3;
 /// Timeout for a request to a node, which may create a million entities.
 const LIMIT: Duration = Duration::from_secs(600);
+/// How long a cluster may take to adapt to a slow disk.
+const ADAPTATION: Duration = Duration::from_secs(15);
 const BALANCE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) async fn run(run: &Run, args: &Commands) -> Result {
     for &features in &args.features {
         for &entities in &args.entities {
             let dir = run.new_dir()?;
-            let cluster = start(run, &dir, args, features).await?;
+            let cluster = start(run, &dir, &args.groups, features, &[]).await?;
             run.busy("creating the entities", on_all::<()>(&cluster, Order::Fill { entities }))
                 .await?;
             on_all::<()>(&cluster, Order::CatchUp).await?;
             let bench = Bench { run, args, cluster: &cluster, features };
             for &keys in &args.keys {
                 let load = |arrivals| Load { entities, keys, arrivals };
-                let mut peak = 0.0_f64;
+                let (mut peak, mut last) = (0.0_f64, None);
                 for &callers in &args.callers {
                     let load = load(Arrivals::Callers(callers));
                     let rate = bench.measure(load, None).await?;
-                    peak = peak.max(rate);
+                    (peak, last) = (peak.max(rate), Some((load, rate)));
                     if let Some(watchers) = args.watchers {
                         bench.compare_watched(load, watchers, rate).await?;
                     }
@@ -43,6 +45,17 @@ pub(crate) async fn run(run: &Run, args: &Commands) -> Result {
                 let half = load(Arrivals::PerSecond(peak / 2.0));
                 for during in args.during.iter().copied() {
                     bench.measure(half, Some(during)).await?;
+                }
+                if let Some(factor) = args.overload {
+                    let load = load(Arrivals::PerSecond(peak * factor as f64));
+                    bench.compare(("overload", factor as u64), load, peak).await?;
+                }
+                if let Some((ms, (load, before))) = args.slow_sync_ms.zip(last) {
+                    drive(&cluster, load).await?;
+                    on::<()>(&cluster, NODES, Order::SlowSyncs(ms)).await?;
+                    run.busy("waiting for the cluster to adapt", sleep(ADAPTATION)).await;
+                    bench.compare(("slow_sync_ms", ms), load, before).await?;
+                    on::<()>(&cluster, NODES, Order::SlowSyncs(0)).await?;
                 }
             }
             cluster.shutdown().await?;
@@ -53,7 +66,13 @@ pub(crate) async fn run(run: &Run, args: &Commands) -> Result {
 }
 
 /// Starts the cluster, and waits until the leaderships are spread.
-async fn start(run: &Run, dir: &Path, args: &Commands, features: Features) -> Result<Arc<Cluster>> {
+pub(super) async fn start(
+    run: &Run,
+    dir: &Path,
+    groups: &GroupArgs,
+    features: Features,
+    more_roles: &[&str],
+) -> Result<Arc<Cluster>> {
     let dir = std::path::absolute(dir)?;
     let has = |feature| features == feature || features == Features::All;
     let roles = match features {
@@ -62,7 +81,7 @@ async fn start(run: &Run, dir: &Path, args: &Commands, features: Features) -> Re
         Features::Workflows => format!("{ROLE},{CALLER},{WORKFLOWS}"),
         _ => ROLE.into(),
     };
-    let mut settings = vec![("node.roles".to_owned(), roles)];
+    let mut settings = vec![("node.roles".to_owned(), [&[&*roles], more_roles].concat().join(","))];
     if has(Features::Backups) {
         settings.push(("backup.url".into(), format!("file://{}/backups", dir.display())));
     }
@@ -72,10 +91,10 @@ async fn start(run: &Run, dir: &Path, args: &Commands, features: Features) -> Re
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600))?;
         settings.push(("encryption.key_file".into(), path.display().to_string()));
     }
-    let mut setup = setup(&dir, NODES, &args.groups)?;
+    let mut setup = setup(&dir, NODES, groups)?;
     setup.whole = Some(settings);
     let cluster = start_with(run, setup).await?;
-    let fair = usize::from(args.groups.shards).div_ceil(NODES as usize);
+    let fair = usize::from(groups.shards).div_ceil(NODES as usize);
     let spread = async {
         for node in cluster.nodes() {
             while groups_of(&cluster, node).await?.len() > fair {
@@ -101,6 +120,34 @@ pub(super) async fn on_all<T: DeserializeOwned>(cluster: &Cluster, order: Order)
     try_join_all(cluster.nodes().map(|node| on(cluster, node, order.clone()))).await
 }
 
+/// Starts a load, of which each node gets a third.
+pub(super) async fn drive(cluster: &Cluster, load: Load) -> Result {
+    for node in cluster.nodes() {
+        let arrivals = match load.arrivals {
+            Arrivals::Callers(all) => {
+                Arrivals::Callers((all + (NODES - node) as usize) / NODES as usize)
+            }
+            Arrivals::PerSecond(all) => Arrivals::PerSecond(all / f64::from(NODES)),
+        };
+        on::<()>(cluster, node, Order::Drive(Some(Load { arrivals, ..load }))).await?;
+    }
+    Ok(())
+}
+
+/// Returns the latencies and the errors on all nodes since the last call.
+pub(super) async fn look(cluster: &Cluster) -> Result<(Summary, Vec<String>)> {
+    let (latency, mut errors) = (Latency::new()?, Vec::new());
+    for seen in on_all::<Seen>(cluster, Order::Look).await? {
+        latency.add(&seen.latencies);
+        errors.extend(seen.errors);
+    }
+    Ok((latency.total(), errors))
+}
+
+pub(super) async fn terms(cluster: &Cluster) -> Result<Vec<u64>> {
+    Ok(cluster.status(1).await?.iter().map(|group| group.term).collect())
+}
+
 fn name(value: impl ValueEnum) -> String {
     value.to_possible_value().map(|it| it.get_name().to_owned()).unwrap_or_default()
 }
@@ -118,18 +165,10 @@ impl Bench<'_> {
         let (Self { run, cluster, .. }, seconds) = (self, self.args.seconds);
         let (time, before) =
             (Duration::from_secs_f64(seconds), run.probes(EVENT_BYTES, NODES).await?);
-        for node in cluster.nodes() {
-            let arrivals = match load.arrivals {
-                Arrivals::Callers(all) => {
-                    Arrivals::Callers((all + (NODES - node) as usize) / NODES as usize)
-                }
-                Arrivals::PerSecond(all) => Arrivals::PerSecond(all / f64::from(NODES)),
-            };
-            on::<()>(cluster, node, Order::Drive(Some(Load { arrivals, ..load }))).await?;
-        }
+        drive(cluster, load).await?;
         sleep((time / 4).min(Duration::from_secs(1))).await;
-        let (terms, cpu) = (self.terms().await?, cpu_seconds(cluster)?);
-        on_all::<Seen>(cluster, Order::Look).await?;
+        let (began_in, cpu) = (terms(cluster).await?, cpu_seconds(cluster)?);
+        look(cluster).await?;
         let began = Instant::now();
         let work = async {
             sleep(time / 4).await;
@@ -139,20 +178,15 @@ impl Bench<'_> {
         };
         let took = run.timed("commands", time, work).await?;
         let (seconds, cpu) = (began.elapsed().as_secs_f64(), cpu_seconds(cluster)? - cpu);
-        let seen = on_all::<Seen>(cluster, Order::Look).await?;
+        let (calls, mut errors) = look(cluster).await?;
         on_all::<()>(cluster, Order::Drive(None)).await?;
         let stopped = Instant::now();
         on_all::<()>(cluster, Order::CatchUp).await?;
         let catch_up = stopped.elapsed();
 
-        let (latency, mut errors) = (Latency::new()?, Vec::new());
-        for seen in seen {
-            latency.add(&seen.latencies);
-            errors.extend(seen.errors);
-        }
-        let calls = latency.total();
         let rate = calls.count as f64 / seconds;
-        let elections = self.terms().await?.into_iter().zip(terms).filter(|(a, b)| a != b).count();
+        let elections =
+            terms(cluster).await?.into_iter().zip(began_in).filter(|(a, b)| a != b).count();
         let row = cluster_row("commands", NODES, &self.args.groups)
             .with("features", name(self.features))
             .with("entities", load.entities)
@@ -186,6 +220,14 @@ impl Bench<'_> {
         Ok(rate)
     }
 
+    /// Measures a load under some condition, and prints its rate relative to `before`.
+    async fn compare(&self, (condition, value): (&str, u64), load: Load, before: f64) -> Result {
+        let rate = self.measure(load, None).await?;
+        let row = cluster_row("commands", NODES, &self.args.groups).with(condition, value);
+        let row = row.number("before_per_s", before).number("kept", rate / before);
+        self.run.print(row, rate, self.run.probes(EVENT_BYTES, NODES).await?)
+    }
+
     /// Repeats a load with idle watchers and then without, and prints what they cost.
     async fn compare_watched(&self, load: Load, watchers: usize, before: f64) -> Result {
         let each = watchers.div_ceil(NODES as usize);
@@ -217,9 +259,5 @@ impl Bench<'_> {
             Some(cli::During::FullBackup) => on(cluster, 1, Order::FullBackup).await?,
         }
         Ok(began.elapsed())
-    }
-
-    async fn terms(&self) -> Result<Vec<u64>> {
-        Ok(self.cluster.status(1).await?.iter().map(|group| group.term).collect())
     }
 }

@@ -4,10 +4,11 @@
 //! |---|---|
 //! | `node` | node process: generating load, filling and reading the log |
 //! | `whole` | complete node process: callers that send commands to entities |
+//! | `slow_disk` | complete node process: a disk whose syncs can be delayed |
 //! | `service` | complete node process: the load and the features of `commands` |
 //! | `start` | parent process: starting a cluster, and requests shared by all benchmarks |
 //! | `flow` | parent process: a continuous load and its rate |
-//! | `append`, `ask`, `commands`, `compare`, `replay`, `failover`, `handoff`, `rebalance`, `catchup`, `idle`, `tier` | one benchmark each |
+//! | `append`, `ask`, `commands`, `steady`, `compare`, `replay`, `failover`, `handoff`, `rebalance`, `catchup`, `idle`, `tier` | one benchmark each |
 
 pub(crate) mod append;
 pub(crate) mod ask;
@@ -23,7 +24,9 @@ mod node;
 pub(crate) mod rebalance;
 pub(crate) mod replay;
 mod service;
+mod slow_disk;
 mod start;
+pub(crate) mod steady;
 pub(crate) mod tier;
 mod watchers;
 mod whole;

@@ -1,10 +1,12 @@
 //! The node process of `commands`: a service whose callers write to entities on any node.
 
+use duractor::RequestId;
 use duractor_backup::{Backup, BackupSetup};
 use duractor_testkit::process::{Application, WholeNode};
 
 use super::{
     caller::{self, Caller},
+    slow_disk::Slow,
     watchers::Watchers,
 };
 use crate::{
@@ -24,6 +26,8 @@ pub(super) const READER: &str = "reader";
 pub(super) const CALLER: &str = "caller";
 /// The role of a caller that runs workflows instead.
 pub(super) const WORKFLOWS: &str = "workflows";
+/// The role of a node whose entities save snapshots.
+pub(super) const SNAPSHOTS: &str = "snapshots";
 
 pub(super) const EVENT_BYTES: usize = 256;
 const ZIPF_EXPONENT: f64 = 0.99;
@@ -56,6 +60,8 @@ pub(super) enum Order {
     EndWatches,
     /// Resume or pause the read model.
     Project(bool),
+    /// Add this many milliseconds to each sync.
+    SlowSyncs(u64),
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -91,6 +97,8 @@ pub(super) async fn run(config: &str) -> Result {
         errors: Mutex::default(),
         load: Mutex::default(),
         watchers: Watchers::default(),
+        created: AtomicU64::new(0),
+        sync_delay_ms: Arc::default(),
     };
     process::whole::run(config, Arc::new(service)).await
 }
@@ -105,9 +113,17 @@ struct Service {
     errors: Mutex<Vec<String>>,
     load: Mutex<JoinSet<()>>,
     watchers: Watchers,
+    /// The number of new entities that this node's callers have chosen.
+    created: AtomicU64,
+    sync_delay_ms: Arc<AtomicU64>,
 }
 
 impl Application for Service {
+    fn env(&self) -> Env {
+        let env = Env::production();
+        Env { disk: Arc::new(Slow(env.disk.clone(), self.sync_delay_ms.clone())), ..env }
+    }
+
     fn register(&self, builder: NodeBuilder) -> NodeBuilder {
         let roles = builder.config().map(|it| it.node.roles.clone()).unwrap_or_default();
         let has = |wanted| roles.iter().any(|role| role == wanted);
@@ -116,7 +132,9 @@ impl Application for Service {
             let builder = builder.register(Notes::default());
             return caller::register(builder.workflow::<super::workflow::ThreeSteps>());
         }
-        let builder = builder.register(Notes::default());
+        let mut notes = Notes::default();
+        notes.settings.snapshot_every = has(SNAPSHOTS).then_some(100);
+        let builder = builder.register(notes);
         match has(READER) {
             true => with_tallies(builder, self.model.get_or_init(ReadModel::new)),
             false => builder,
@@ -148,6 +166,7 @@ impl Application for Service {
                 Order::Watch(count) => self.watchers.start(&node, count).await?,
                 Order::Project(true) => node.node.projections().resume(NAME).await?,
                 Order::Project(false) => node.node.projections().pause(NAME).await?,
+                Order::SlowSyncs(ms) => self.sync_delay_ms.store(ms, Relaxed),
                 Order::EndWatches => self.watchers.end().await?,
                 Order::Split(shard) => drop(node.cluster.split(shard, "a benchmark").await?),
                 Order::FullBackup => drop(backup.as_ref().ok_or("no backups")?.create().await?),
@@ -169,6 +188,23 @@ impl Service {
         })
     }
 
+    async fn write_once(&self, node: &Node, key: &str, rng: &mut Rng) -> Result<u64> {
+        let id = RequestId::new(&format!("{:016x}{:016x}", rng.next_u64(), rng.next_u64()))?;
+        let note = Note { data: self.payloads.next(rng), times: 1 };
+        Ok(node.entity::<Notes>(key)?.ask(note).request_id(id).await?)
+    }
+
+    /// Returns the key of a random entity.
+    fn choose(&self, whole: &WholeNode, load: &Load, rng: &mut Rng) -> String {
+        let own = |number| format!("{}-{number}", whole.cluster.me().node);
+        match (load.keys, rng.below(5)) {
+            (Keys::New, _) | (Keys::Mixed, 0) => own(self.created.fetch_add(1, Relaxed)),
+            (Keys::Mixed, 1) => own(rng.below(self.created.load(Relaxed).max(1))),
+            (Keys::Mixed | Keys::Uniform, _) => rng.index(load.entities).to_string(),
+            (Keys::Zipf, _) => zipf(load.entities, rng).to_string(),
+        }
+    }
+
     async fn fill(&self, whole: &WholeNode, entities: usize) -> Result {
         let (node, me) = (&whole.node, Some(whole.cluster.me().node));
         let keys = ["erased".to_owned()].into_iter().chain((0..entities).map(|n| n.to_string()));
@@ -180,9 +216,19 @@ impl Service {
     }
 
     /// Sends one command, and records the time from `due` to its reply.
-    async fn call(&self, node: &Node, load: &Load, (task, due): (usize, Instant), rng: &mut Rng) {
-        let key = choose(load, rng).to_string();
-        match self.write(node, &key, rng).await {
+    async fn call(
+        &self,
+        whole: &WholeNode,
+        load: &Load,
+        (task, due): (usize, Instant),
+        rng: &mut Rng,
+    ) {
+        let (node, key) = (&whole.node, self.choose(whole, load, rng));
+        let written = match load.keys {
+            Keys::Mixed => self.write_once(node, &key, rng).await,
+            _ => self.write(node, &key, rng).await,
+        };
+        match written {
             Ok(_) => self.latency.record(task, due.elapsed()),
             Err(error) => lock(&self.errors).push(error.to_string()),
         }
@@ -200,7 +246,7 @@ impl Service {
                 let began = Instant::now();
                 for number in 0.. {
                     let Arrivals::PerSecond(rate) = load.arrivals else {
-                        this.call(&whole.node, &load, (task, Instant::now()), &mut rng).await;
+                        this.call(&whole, &load, (task, Instant::now()), &mut rng).await;
                         continue;
                     };
                     let due = began + Duration::from_secs_f64(number as f64 / rate);
@@ -210,7 +256,7 @@ impl Service {
                     let (this, whole) = (this.clone(), whole.clone());
                     let mut rng = Rng::new(rng.next_u64());
                     let call =
-                        async move { this.call(&whole.node, &load, (number, due), &mut rng).await };
+                        async move { this.call(&whole, &load, (number, due), &mut rng).await };
                     tokio::spawn(call);
                 }
             });
@@ -233,15 +279,9 @@ impl Service {
     }
 }
 
-/// Returns the number of a random entity.
-fn choose(load: &Load, rng: &mut Rng) -> usize {
-    match load.keys {
-        Keys::Uniform => rng.index(load.entities),
-        // The inverse of the continuous distribution function.
-        Keys::Zipf => {
-            let (power, uniform) = (1.0 - ZIPF_EXPONENT, rng.next_u64() as f64 / u64::MAX as f64);
-            let scaled = ((load.entities + 1) as f64).powf(power) - 1.0;
-            ((uniform * scaled + 1.0).powf(power.recip()) as usize - 1).min(load.entities - 1)
-        }
-    }
+/// Returns a random rank, through the inverse of the continuous distribution function.
+fn zipf(entities: usize, rng: &mut Rng) -> usize {
+    let (power, uniform) = (1.0 - ZIPF_EXPONENT, rng.next_u64() as f64 / u64::MAX as f64);
+    let scaled = ((entities + 1) as f64).powf(power) - 1.0;
+    ((uniform * scaled + 1.0).powf(power.recip()) as usize - 1).min(entities - 1)
 }
