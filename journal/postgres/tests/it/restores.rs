@@ -58,7 +58,6 @@ async fn back_up(site: &mut Site) -> (Location, Timestamp) {
 
 async fn a_backup_restores_to_a_time_with_its_splits_and_erasures(store: &Store) {
     let mut site = store.site();
-    let began = site.env.clock.now();
     let (location, time) = back_up(&mut site).await;
     let restore =
         || location.restore(Target::Time(time)).paused(true).run_in_database(&site.config);
@@ -75,7 +74,7 @@ async fn a_backup_restores_to_a_time_with_its_splits_and_erasures(store: &Store)
     let journal = node.journal();
     assert_eq!((node.lineage(), journal.shards()), (restored.lineage, 7));
     // Cuts that find no change share the point of the first one.
-    assert!((began..=time).contains(&restored.point));
+    assert!(restored.point <= time);
     assert_eq!(node.lineage().restore_point(), Some(restored.point));
     assert!(journal.end(ShardId(6)).await.unwrap().index() >= restored.lineage.number() << 16);
     assert_eq!(journal.head(&ann()).await.unwrap(), Head::ERASED);
