@@ -30,6 +30,19 @@ type RecordDeletion =
 /// Returns up to where an entity's events can be deleted, which is at most `to`, and records that.
 /// The events that a projection needs are deferred.
 pub(crate) async fn deletable(mailbox: &Mailbox, to: Seq) -> Result<Option<Seq>, JournalError> {
+    let readers = &mailbox.kind.shared.observed.readers;
+    let slowest = || readers.slowest(mailbox.id.kind(), mailbox.shard()).map(|(_, at)| at);
+    loop {
+        let before = slowest();
+        let deletable = check_and_record(mailbox, to).await?;
+        // A projection that was reset meanwhile has found no events missing, and needs them again.
+        if deletable.is_none() || slowest().is_none_or(|now| before.is_some_and(|it| it <= now)) {
+            return Ok(deletable);
+        }
+    }
+}
+
+async fn check_and_record(mailbox: &Mailbox, to: Seq) -> Result<Option<Seq>, JournalError> {
     let Some(to) = read_by_projections(mailbox, to).await? else { return Ok(None) };
     let kind = &mailbox.kind;
     let entity = &mailbox.id;
