@@ -82,7 +82,7 @@ impl LogPurger {
     async fn run(self, deleted: Arc<[(EntityId, Seq)]>) -> Result<u64, JournalError> {
         let shared = &self.shared;
         let _turn = shared.purge.turn.lock().await;
-        // Otherwise the writer, and so every command, would wait while the next segment is zero-filled.
+        // Without a spare segment, the roll would stall all commits while one is zero-filled.
         shared.wait_for_segment().await;
         // The new segment begins with markers that cover everything applied so far.
         let (done, rolled) = oneshot::channel();

@@ -30,13 +30,13 @@ pub(crate) struct EntityFilter {
 }
 
 impl EntityFilter {
-    /// Creates an empty filter that has room for twice as many entities.
+    /// Creates an empty filter with capacity for twice as many entities.
     pub(crate) fn new(entities: u64) -> Self {
         let blocks = (entities.saturating_mul(2) / PER_BLOCK + 1).min(MAX_BLOCKS);
         Self { blocks: (0..blocks).map(|_| Block::default()).collect(), entities: 0.into() }
     }
 
-    /// Returns an empty, larger filter if this one may have no room for `more` entities.
+    /// Returns an empty, larger filter if `more` entities could exceed this one's capacity.
     pub(crate) fn grown(&self, more: u64) -> Option<Self> {
         let entities = self.entities.load(Relaxed).saturating_add(more);
         let blocks = self.blocks.len() as u64;
