@@ -105,10 +105,14 @@ async fn peer(cx: &Context, message: PeerMessage) -> Result<Bytes> {
         return Err(unrelated(&to));
     }
     role::learn(cx, &history).await?;
-    let is_rival = matches!(extra.0, Some(Extra::Rival(_)));
     let receipt = match extra.0 {
         Some(Extra::Receipt(receipt)) => Some(receipt),
-        Some(Extra::Rival(theirs)) => greet::consider(cx, &theirs).await.map(|()| None)?,
+        Some(Extra::Rival(theirs)) => {
+            return match greet::consider(cx, &theirs).await? {
+                Some(ours) => encode(&ours),
+                None => reply(greet::rival_hello(cx)).await,
+            };
+        }
         None => None,
     };
     let agrees = || {
@@ -125,7 +129,6 @@ async fn peer(cx: &Context, message: PeerMessage) -> Result<Bytes> {
         agrees()?;
     }
     match request {
-        PeerRequest::Hello if is_rival => reply(greet::rival_hello(cx)).await,
         PeerRequest::Hello => reply(greet::hello(cx)).await,
         PeerRequest::Shapes => encode(&cx.runtime.shapes().await?),
         PeerRequest::Pull { cursor, tasks, budget } => {

@@ -15,7 +15,7 @@ use super::{
 
 /// The number of entities that are listed at a time.
 const PAGE: usize = 1024;
-/// How long a hello waits for the age. The reply to a rival may need it twice.
+/// How long a hello waits for the age.
 const AGE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns a shared entity if the cluster has any, preferably one of the application.

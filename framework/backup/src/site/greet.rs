@@ -39,14 +39,14 @@ async fn hello_with_age(context: &Context) -> Result<Hello> {
     Ok(hello)
 }
 
-/// Tells another site about this one. It replies after it has recorded any new role.
-async fn hail(context: &Context, site: &str) -> Result<Hello> {
+/// Tells another site about this one. It replies after it has recorded any new role. Also returns
+/// whether that site has rejected this one's history, which shows that it is up.
+async fn hail(context: &Context, site: &str) -> (Result<Hello>, bool) {
     match context.ask_site(site, PeerRequest::Hello, SHORT).await {
-        // A site rejects an unrelated history.
         Err(SiteError::Rejected(_)) if context.record().is_ok() => {
-            challenge(context, site, rival_hello(context).await?).await
+            (async { challenge(context, site, rival_hello(context).await?).await }.await, true)
         }
-        reply => reply,
+        reply => (reply, false),
     }
 }
 
@@ -58,18 +58,20 @@ pub(super) async fn challenge(context: &Context, site: &str, ours: Hello) -> Res
     context.send(&message, SHORT).await
 }
 
-/// Records the role that follows from another site's hello.
-pub(super) async fn consider(context: &Context, theirs: &Hello) -> Result<()> {
+/// Records the role that follows from another site's hello. Returns this site's own if the other is
+/// a rival, so that a reply does not determine the age again.
+pub(super) async fn consider(context: &Context, theirs: &Hello) -> Result<Option<Hello>> {
     if history::is_related(&context.record()?.1.history, &theirs.history) {
-        return role::learn(context, &theirs.history).await;
+        return role::learn(context, &theirs.history).await.map(|()| None);
     }
     let _turn = context.turn.lock().await;
     let (version, record) = context.record()?;
+    let ours = hello_with_age(context).await?;
     if history::is_related(&record.history, &theirs.history)
-        || !hello_with_age(context).await?.yields_to(theirs)
+        || !ours.yields_to(theirs)
         || planted!(NoFencing)
     {
-        return Ok(());
+        return Ok(Some(ours));
     }
     let fenced = SiteRecord {
         role: SiteRole::Fenced,
@@ -77,12 +79,12 @@ pub(super) async fn consider(context: &Context, theirs: &Hello) -> Result<()> {
         diverged_after: Some(Vec::new()),
         ..(*record).clone()
     };
-    role::commit(context, version, &fenced).await
+    role::commit(context, version, &fenced).await.map(|()| None)
 }
 
 /// Exchanges histories with another site, and returns its role.
 pub(super) async fn greet(context: &Context, site: &str) -> Result<SiteRole> {
-    let hello = hail(context, site).await;
+    let (hello, _) = hail(context, site).await;
     context.state().peers.entry(site.into()).or_default().role =
         hello.as_ref().ok().map(|it| it.role);
     let hello = hello?;
@@ -92,17 +94,18 @@ pub(super) async fn greet(context: &Context, site: &str) -> Result<SiteRole> {
 }
 
 /// Asks a site at least once, and again until it responds. Returns `None` if it has no role or its
-/// URL is wrong, and an error if it is still silent at `until`.
+/// URL is wrong, and an error if it is silent at `until` or later. A rival that is slow to compare
+/// the histories is not silent, and may be accepting writes.
 pub(super) async fn poll(context: &Context, site: &str, until: Instant) -> Result<Option<Hello>> {
     loop {
         match hail(context, site).await {
-            Err(error @ SiteError::Unavailable(_)) if error != no_role(site) => {
-                if Instant::now() >= until {
+            (Err(error @ SiteError::Unavailable(_)), is_rival) if error != no_role(site) => {
+                if !is_rival && Instant::now() >= until {
                     return Err(error);
                 }
                 sleep(RETRY_DELAY).await;
             }
-            reply => return Ok(reply.ok()),
+            (reply, _) => return Ok(reply.ok()),
         }
     }
 }
@@ -122,7 +125,7 @@ pub(super) async fn confirm_role(context: &Context, until: Instant) -> Result<()
 
 async fn ask(context: &Context, site: &str, until: Instant) -> Result<()> {
     match poll(context, site, until).await {
-        Ok(Some(hello)) => return consider(context, &hello).await,
+        Ok(Some(hello)) => return consider(context, &hello).await.map(drop),
         Ok(None) => {}
         Err(error) => tracing::warn!(site, %error, "starting without an answer from another site"),
     }

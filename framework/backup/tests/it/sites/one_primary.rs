@@ -1,7 +1,8 @@
 //! Restarts, restores and rollbacks leave one primary, and mix no histories.
 
-use duractor::site::SiteRole;
-use duractor_backup::site::{Promotion, Site, SiteError};
+use duractor::{BoxError, site::SiteRole};
+use duractor_backup::site::{Promotion, Site, SiteError, SiteLink};
+use futures_util::future::BoxFuture;
 
 use super::{
     Network, SeqCst, caught_up, has_problem, has_role, promote, settings, setup, stale, stop,
@@ -101,6 +102,42 @@ async fn a_restored_former_primary_is_fenced() {
         assert_eq!(note::<KEPT>(&b, "k", "2").await, ["1", "2"]);
         stop([a, b]).await;
     }
+}
+
+/// A link on which the request after each of the first three rejections fails.
+struct SlowRival(Arc<Network>, Arc<Mutex<(bool, u32)>>);
+
+impl SiteLink for SlowRival {
+    fn call(&self, url: &str, request: Bytes) -> BoxFuture<'static, Result<Bytes, BoxError>> {
+        let (call, state) = (self.0.call(url, request), self.1.clone());
+        Box::pin(async move {
+            if std::mem::take(&mut state.lock().unwrap().0) {
+                return Err("timed out".into());
+            }
+            let reply = call.await?;
+            let (fails_next, rejections) = &mut *state.lock().unwrap();
+            if String::from_utf8_lossy(&reply).contains("unrelated") {
+                (*fails_next, *rejections) = (*rejections < 3, *rejections + 1);
+            }
+            Ok(reply)
+        })
+    }
+}
+
+#[tokio::test]
+async fn a_restored_former_primary_waits_for_a_rival_that_is_slow() {
+    let (net, disks) = setup();
+    let (a, b, site) = pair(&net, &disks).await;
+    lose_and_restore(a, &disks).await;
+    promote(&site).await;
+    let mut settings = settings("a", "");
+    settings.peers.retain(|peer| peer.site != "c");
+    let a = disks.builder("restored").site(settings).start().await.unwrap();
+    let state = Arc::<Mutex<(bool, u32)>>::default();
+    let _site = Site::start(&a, Arc::new(SlowRival(net, state.clone())), None).unwrap();
+    assert_refers_to(&a, "b").await;
+    assert!(state.lock().unwrap().1 > 3);
+    stop([a, b]).await;
 }
 
 #[tokio::test]
