@@ -30,6 +30,11 @@ pub trait Application: Send + Sync + 'static {
         Env::production()
     }
 
+    /// Returns the loader to which the node's settings are added. Defaults to one without sources.
+    fn loader(&self) -> Loader {
+        Loader::new()
+    }
+
     /// Handles a request that arrived as [`Request::Own`].
     fn handle(
         self: Arc<Self>,
@@ -62,7 +67,7 @@ pub async fn run(config: &str, application: Arc<dyn Application>) -> Result<(), 
 async fn start(config: NodeConfig, application: &dyn Application) -> Result<WholeNode, Failure> {
     let bootstrap = config.whole.as_ref().is_some_and(|whole| whole.bootstrap);
     let data = config.dir.clone();
-    let config = configuration(&config)?;
+    let config = configuration(&config, application.loader())?;
     let cluster = match bootstrap {
         true => Cluster::bootstrap(config, application.env()).await?,
         false => Cluster::start(config, application.env()).await?,
@@ -72,10 +77,9 @@ async fn start(config: NodeConfig, application: &dyn Application) -> Result<Whol
     Ok(WholeNode { node, cluster })
 }
 
-fn configuration(config: &NodeConfig) -> Result<Config, Failure> {
+fn configuration(config: &NodeConfig, loader: Loader) -> Result<Config, Failure> {
     let text = |path: &std::path::Path| path.display().to_string();
-    let mut loader = Loader::new()
-        .environment()
+    let mut loader = loader
         .set("node.number", config.me.node.0.to_string())
         .set("node.data_dir", text(&config.dir))
         .set("cluster.name", config.cluster.clone())

@@ -1,6 +1,6 @@
 //! The node process of `commands`: a service whose callers write to entities on any node.
 
-use duractor::RequestId;
+use duractor::{RequestId, config::Loader};
 use duractor_backup::{Backup, BackupSetup};
 use duractor_testkit::process::{Application, WholeNode};
 
@@ -122,6 +122,10 @@ impl Application for Service {
     fn env(&self) -> Env {
         let env = Env::production();
         Env { disk: Arc::new(Slow(env.disk.clone(), self.sync_delay_ms.clone())), ..env }
+    }
+
+    fn loader(&self) -> Loader {
+        Loader::new().environment()
     }
 
     fn register(&self, builder: NodeBuilder) -> NodeBuilder {
