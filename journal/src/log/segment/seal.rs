@@ -31,6 +31,11 @@ use crate::{
 
 /// Target size of each read, which bounds memory use regardless of file size.
 const READ_BYTES: u64 = 256 << 10;
+/// A segment is read in one piece if it has this many runs and at most that many bytes.
+const LOADED: (usize, u64) = (4096, 64 << 20);
+
+/// Fills a buffer from an offset in an input.
+type Read<'a> = &'a dyn Fn(u64, &mut [u8]) -> io::Result<()>;
 
 /// Context for building a sealed file.
 pub(crate) struct Sealing<'a> {
@@ -70,6 +75,13 @@ impl Sealing<'_> {
         dropped::prune(self.set, (live.id, live.id), &mut marks);
         self.mark_children((live.id, live.id), &mut marks);
         entities.sort_unstable();
+        let loaded = load(live);
+        let read = |offset, buffer: &mut [u8]| {
+            let part = loaded.get(offset as usize..).and_then(|it| it.get(..buffer.len()));
+            let Some(part) = part else { return live.file.read_exact_at(offset, buffer) };
+            buffer.copy_from_slice(part);
+            Ok(())
+        };
         self.build((live.id, live.id, 1), &marks, |builder| {
             let mut buffer = Vec::new();
             for (hash, entity) in &entities {
@@ -86,7 +98,7 @@ impl Sealing<'_> {
                     true => deleted_to.max(Some(known.last_seq)),
                     false => deleted_to,
                 };
-                let from = (&*live.file, live.path.as_path(), live.framing());
+                let from = (&read as Read, live.path.as_path(), live.framing());
                 self.copy_runs(builder, from, &known.runs, (shard, deleted_to), &mut buffer)?;
                 builder.entity(entity, known.last_seq, deleted_to)?;
             }
@@ -128,7 +140,8 @@ impl Sealing<'_> {
                 let shard = self.set.holder(self.set.map().of(&entity));
                 for (input, runs) in &parts {
                     let framing = Framing::plain(input.header.salt);
-                    let from = (&*input.file, input.path.as_path(), framing);
+                    let read = |offset, buffer: &mut [u8]| input.file.read_exact_at(offset, buffer);
+                    let from = (&read as Read, input.path.as_path(), framing);
                     self.copy_runs(builder, from, runs, (shard, deleted_to), &mut buffer)?;
                 }
                 builder.entity(&entity, last_seq, deleted_to)?;
@@ -159,7 +172,7 @@ impl Sealing<'_> {
     fn copy_runs(
         &self,
         builder: &mut Builder<&dyn DiskFile>,
-        (file, path, framing): (&dyn DiskFile, &Path, Framing<'_>),
+        (read, path, framing): (Read<'_>, &Path, Framing<'_>),
         runs: &[Run],
         (shard, deleted_to): (ShardId, Option<Seq>),
         buffer: &mut Vec<u8>,
@@ -178,7 +191,7 @@ impl Sealing<'_> {
                 count += 1;
             }
             buffer.resize(len as usize, 0);
-            file.read_exact_at(first.offset, buffer).map_err(|e| JournalError::read(path, &e))?;
+            read(first.offset, buffer).map_err(|e| JournalError::read(path, &e))?;
             for run in &runs[..count] {
                 self.check_stopped()?;
                 let bytes = &mut buffer[(run.offset - first.offset) as usize..][..run.len as usize];
@@ -227,6 +240,20 @@ impl Sealing<'_> {
             (Err(error), None) => Err(JournalError::write("sealing", path, &error)),
         }
     }
+}
+
+/// Returns the contents of a segment whose runs are too many to read one by one, or else nothing.
+/// After a failure the runs are read anyway, because the damage may lie between them.
+fn load(live: &Live) -> Vec<u8> {
+    let (runs, end) = live.with(|index| {
+        let runs = index.entities.values().flat_map(|known| &known.runs);
+        runs.fold((0, 0), |(runs, end), run| (runs + 1, end.max(run.offset + u64::from(run.len))))
+    });
+    if runs < LOADED.0 || end > LOADED.1 {
+        return Vec::new();
+    }
+    let mut bytes = vec![0; end as usize];
+    if live.file.read_exact_at(0, &mut bytes).is_ok() { bytes } else { Vec::new() }
 }
 
 /// An error while building a sealed file.

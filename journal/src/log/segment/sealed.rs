@@ -85,7 +85,7 @@ pub(crate) struct Sealed {
     /// current set. It changes only together with that set.
     pub is_filtered: AtomicBool,
     /// Whether there has been an attempt to add them.
-    pub was_offered: AtomicBool,
+    pub is_filter_tried: AtomicBool,
     /// The same as `file`, if the file is [tiered](super::tier). `len` is then its local part's.
     pub objects: Option<Arc<Objects>>,
     /// The key of the newest event's time, once it has been read.
@@ -149,7 +149,7 @@ impl Sealed {
             dead: AtomicU64::new(0),
             counted: AtomicBool::new(false),
             is_filtered: AtomicBool::new(false),
-            was_offered: AtomicBool::new(false),
+            is_filter_tried: AtomicBool::new(false),
             objects: None,
             newest: OnceLock::new(),
         };

@@ -16,7 +16,7 @@ impl Maintenance {
         if set.sealed.len() < MIN_FILES || self.shared.is_stopped() {
             return false;
         }
-        let Some(new) = set.sealed.iter().find(|it| !it.was_offered.swap(true, Relaxed)) else {
+        let Some(new) = set.sealed.iter().find(|it| !it.is_filter_tried.swap(true, Relaxed)) else {
             return false;
         };
         let mut files: Vec<&Arc<Sealed>> = vec![new];
@@ -33,7 +33,9 @@ impl Maintenance {
         let is_stopped = self.paced();
         let add = |sealed: &&Arc<Sealed>| {
             // A larger filter can take minutes. A failed seal is retried afterwards.
-            let _ = self.seal_due();
+            if files.len() > 1 {
+                let _ = self.seal_due();
+            }
             filter.add_file(sealed, &is_stopped).is_ok()
         };
         let added: Vec<bool> = files.iter().map(add).collect();
