@@ -315,6 +315,15 @@ pub trait Journal: Send + Sync + 'static {
         self.inner().map_or(std::time::Duration::ZERO, |inner| inner.overlap(shard))
     }
 
+    /// Returns how much longer writes under an epoch wait for this node's ownership to return, after
+    /// it has lapsed without another owner being known. Zero means that the epoch has ended.
+    ///
+    /// If the ownership returns and this is still not zero, the owner may continue under the epoch.
+    /// Work that must run on only one node at a time has to stop meanwhile. Defaults to zero.
+    fn grace(&self, shard: ShardId, epoch: Term) -> std::time::Duration {
+        self.inner().map_or(std::time::Duration::ZERO, |inner| inner.grace(shard, epoch))
+    }
+
     /// Lets the journal replace a shard's owner before that node's ownership has expired. The
     /// caller must respect [`overlap`](Journal::overlap) and [`has_lease`](Journal::has_lease), so
     /// a wrapper that overrides those must override this method too. Defaults to doing nothing.

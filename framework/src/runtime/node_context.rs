@@ -208,6 +208,8 @@ pub(crate) enum OwnershipMessage {
     Handoff { number: u64, shard: ShardId, to: Member, done: oneshot::Sender<()> },
     /// The handoff has ended, successfully or not.
     HandoffEnded { number: u64, shard: ShardId },
+    /// The journal may no longer be waiting for the shard's lapsed lease.
+    GraceEnded { shard: ShardId },
 }
 
 /// A guard for an activity that runs because this node owns a shard.
@@ -602,7 +604,7 @@ impl NodeContext {
         tokio::select! {
             biased;
             () = check_suspend => {}
-            () = hold.lost(epoch) => {}
+            () = hold.until(|| (hold.exclusive_epoch() != Some(epoch)).then_some(())) => {}
             () = until(&self.closed, || self.has_failed().then_some(())) => {}
         }
     }

@@ -126,6 +126,13 @@ impl OwnershipWatcher {
                 self.handoffs.insert(shard, number);
                 self.start_handoff(shard, to, done);
             }
+            OwnershipMessage::GraceEnded { shard } => {
+                if let Some(last @ Ownership::Other { .. }) = self.last.get(&shard).copied()
+                    && self.hold(shard).is_some_and(ShardOwnership::is_paused)
+                {
+                    self.take(shard, last);
+                }
+            }
             // Ignore the message if a newer handoff has already started.
             OwnershipMessage::HandoffEnded { number, shard }
                 if self.handoffs.get(&shard) != Some(&number) => {}
@@ -183,8 +190,22 @@ impl OwnershipWatcher {
 
     fn change(&mut self, shard: ShardId, ownership: Ownership) -> Option<Term> {
         let hold = self.hold(shard)?;
+        let grace = hold.epoch().map(|epoch| self.shared.journal.grace(shard, epoch));
+        let grace = grace.filter(|grace| !grace.is_zero());
         match ownership {
+            Ownership::Other { leader: None } if grace.is_some() && !planted!(StopForgotten) => {
+                hold.set_paused(true);
+                self.end_pause_after(shard, grace?);
+                None
+            }
             Ownership::Mine { term } => {
+                if hold.is_paused() && grace.is_none() {
+                    self.change(shard, Ownership::Other { leader: None });
+                    return self.change(shard, ownership);
+                }
+                if !planted!(PauseOutlastsLapse) {
+                    hold.set_paused(false);
+                }
                 let ended = hold.mine(term).ok()?;
                 if let Some(epoch) = ended {
                     self.ended(shard, epoch);
@@ -211,6 +232,17 @@ impl OwnershipWatcher {
                 None
             }
         }
+    }
+
+    fn end_pause_after(&self, shard: ShardId, grace: Duration) {
+        tracing::debug!(shard = shard.0, ?grace, "the lease has lapsed; pausing the shard");
+        let shared = Arc::downgrade(&self.shared);
+        spawn(Box::pin(async move {
+            sleep(grace).await;
+            shared
+                .upgrade()
+                .inspect(|it| it.notify_watcher(OwnershipMessage::GraceEnded { shard }));
+        }));
     }
 
     /// Stops the entities of an ended epoch in a background task. There may be a million of them,

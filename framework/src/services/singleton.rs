@@ -313,7 +313,7 @@ impl Singleton {
     #[must_use]
     pub fn is_current(&self) -> bool {
         self.shared.upgrade().is_some_and(|shared| {
-            let is_held = |hold: &ShardOwnership| hold.is_held(self.epoch);
+            let is_held = |hold: &ShardOwnership| hold.is_held(self.epoch) && !hold.is_paused();
             !shared.has_failed() && hold(&shared, self.shard).is_some_and(is_held)
         })
     }

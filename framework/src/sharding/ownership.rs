@@ -17,6 +17,9 @@
 //! but are handled only in `Held` and otherwise wait. Commands that wait in `Leaving` are
 //! redirected to the next owner.
 //!
+//! A `Held` shard is *paused* while its lease has lapsed but may still return. Its entities stay in
+//! memory and their commands wait, but the epoch is not exclusive, so singletons stop.
+//!
 //! A deposed owner may not know that it was deposed. The journal rejects its writes, but it could
 //! still serve stale reads from memory. A reply that depends only on memory therefore waits until
 //! the journal has [confirmed](duractor_journal::Journal::confirm) the epoch. One confirmation
@@ -29,7 +32,7 @@ use std::{
     sync::{
         Arc, Mutex, MutexGuard,
         atomic::{
-            AtomicU64, AtomicUsize,
+            AtomicBool, AtomicU64, AtomicUsize,
             Ordering::{AcqRel, Acquire, SeqCst},
         },
     },
@@ -53,6 +56,7 @@ pub(crate) struct ShardOwnership {
     epoch: AtomicU64,
     /// The latest epoch in which no other node can consider itself the owner.
     exclusive: AtomicU64,
+    is_paused: AtomicBool,
     /// Incarnations up to this epoch no longer wait for the outcome of their writes.
     overdue: AtomicU64,
     /// The machine's total suspended time when the latest claim was sent, in nanoseconds.
@@ -149,9 +153,21 @@ impl ShardOwnership {
     }
 
     /// Like [`epoch`](Self::epoch), but `None` during the [overlap](duractor_journal::Journal::overlap)
-    /// with the previous owner.
+    /// with the previous owner, and during a pause.
     pub(crate) fn exclusive_epoch(&self) -> Option<Term> {
-        self.epoch().filter(|epoch| epoch.0 == self.exclusive.load(SeqCst))
+        self.epoch().filter(|epoch| epoch.0 == self.exclusive.load(SeqCst) && !self.is_paused())
+    }
+
+    pub(crate) fn is_paused(&self) -> bool {
+        self.is_paused.load(SeqCst)
+    }
+
+    /// Begins or ends a pause. The end of the epoch also ends it.
+    pub(crate) fn set_paused(&self, is_paused: bool) {
+        let inner = lock(&self.inner);
+        self.is_paused.store(is_paused && self.epoch().is_some(), SeqCst);
+        drop(inner);
+        self.changed.notify_waiters();
     }
 
     /// Records that the overlap with the previous owner has ended.
@@ -369,6 +385,7 @@ impl ShardOwnership {
     ) -> Option<Term> {
         inner.state = state;
         let ended = self.epoch.swap(epoch, SeqCst);
+        self.is_paused.store(false, SeqCst);
         let waiters = inner.reads.abandon();
         drop(inner);
         self.changed.notify_waiters();

@@ -116,5 +116,7 @@ duractor_journal::planted_bugs! {
         SignalsNotCarried,
         /// A node trusts a record of the witness that is older than one that it has seen.
         OldRecordAccepted,
+        /// A shard stays paused although its lease has returned.
+        PauseOutlastsLapse,
     }
 }

@@ -22,7 +22,8 @@ use super::{
     wire::Beat,
 };
 use crate::{
-    buggify::buggify, journal::Ownership, log::group_log::GroupLog, transport::Member, wait::spawn,
+    buggify::buggify, id::Term, journal::Ownership, log::group_log::GroupLog, transport::Member,
+    wait::spawn,
 };
 
 /// How long a group may stay in joint consensus before the leader completes the change itself.
@@ -102,6 +103,9 @@ impl Replica {
             let overlap = self.overlap();
             match ownership {
                 Ownership::Mine { term } => self.proposals.lead(term, complete),
+                Ownership::Other { leader: None } if seen.state == ServerState::Leader => {
+                    self.proposals.lapse(Term(seen.vote.leader_id.term), self.whole_grace())
+                }
                 Ownership::Other { leader } => self.proposals.set_gate(Gate::Closed { leader }),
             }
             registry.set_ownership(self.shard, ownership);

@@ -188,6 +188,10 @@ struct State {
     predicted: Option<Predicted>,
     /// The number of holds, during which nothing is proposed.
     holds: usize,
+    /// The latest epoch that was claimed since the gate was last closed.
+    claimed: Option<Term>,
+    /// While the lease has [lapsed](Proposals::lapse), the time at which the gate closes.
+    grace_ends: Option<Instant>,
     /// Holds that wait for the index of the in-flight entry with this tag.
     awaiting_index: Vec<(u64, oneshot::Sender<u64>)>,
 }
@@ -279,6 +283,9 @@ impl Proposals {
     ) -> Result<(HoldGuard, Term, Option<oneshot::Receiver<u64>>), JournalError> {
         let mut state = lock(&self.state);
         self.check(&state, Kind::Batch)?;
+        if state.grace_ends.is_some() {
+            return Err(JournalError::NotLeader { shard: self.shard, leader: None });
+        }
         state.holds += 1;
         let in_flight = state.proposed.keys().next_back().copied().map(|tag| {
             let (sender, index) = oneshot::channel();
@@ -312,6 +319,9 @@ impl Proposals {
         let mut state = lock(&self.state);
         let before = state.gate;
         let is_new_term = std::mem::replace(&mut state.led, term) != term;
+        if !is_new_term && state.grace_ends.take().is_some() {
+            self.work.notify_one();
+        }
         drop(state);
         if is_new_term && matches!(before, Gate::Open | Gate::Elected) {
             // Writes accepted in an earlier term do not carry over.
@@ -321,6 +331,27 @@ impl Proposals {
             self.set_gate(Gate::Open);
         } else if is_new_term || before != Gate::Open {
             self.set_gate(Gate::Elected);
+        }
+    }
+
+    /// Records that this replica still leads in `term`, but without a lease. A quorum that was only
+    /// slow soon renews it, so the gate stays open for `grace`, and new writes wait meanwhile.
+    pub(crate) fn lapse(&self, term: Term, grace: Duration) {
+        let (mut state, now) = (lock(&self.state), Instant::now());
+        let is_open = state.gate == Gate::Open && state.led == term && state.claimed.is_some();
+        if !is_open || *state.grace_ends.get_or_insert(now + grace) <= now {
+            drop(state);
+            self.set_gate(Gate::Closed { leader: None });
+        }
+    }
+
+    /// See [`Journal::grace`](crate::Journal::grace). `whole` is the time from the start of a lapse.
+    pub(crate) fn grace(&self, epoch: Term, whole: Duration) -> Duration {
+        let state = lock(&self.state);
+        match state.grace_ends {
+            _ if state.claimed != Some(epoch) => Duration::ZERO,
+            Some(end) => end.saturating_duration_since(Instant::now()),
+            None => whole,
         }
     }
 
@@ -342,7 +373,7 @@ impl Proposals {
         self.all_waiting.fetch_sub(std::mem::take(&mut state.waiting_bytes), Relaxed);
         let proposed = std::mem::take(&mut state.proposed);
         let awaiting_all_voters = std::mem::take(&mut state.awaiting_all_voters);
-        state.predicted = None;
+        (state.predicted, state.claimed, state.grace_ends) = (None, None, None);
         state.awaiting_index.clear();
         let rejected = self.check(&state, Kind::Batch).err().unwrap_or(JournalError::Closed);
         let unknown = match &state.failed {
@@ -521,9 +552,12 @@ impl Proposals {
                     // The outcome of the linking record covers all of its batches.
                     outcomes.by_ref().take(write.linked.len()).for_each(drop);
                     let Some(done) = write.done else { continue };
-                    if matches!(outcome, Outcome::Claimed(_)) && state.gate == Gate::Elected {
-                        // The claimant will write immediately.
-                        state.gate = Gate::Open;
+                    if let Outcome::Claimed(epoch) = outcome {
+                        state.claimed = Some(epoch);
+                        if state.gate == Gate::Elected {
+                            // The claimant will write immediately.
+                            state.gate = Gate::Open;
+                        }
                     }
                     match outcome {
                         Outcome::Rejected(error) => results.push((done, Err(error))),
@@ -583,7 +617,10 @@ impl Proposals {
 impl State {
     /// Returns whether an entry can be proposed.
     fn is_ready(&self) -> bool {
-        !self.waiting.is_empty() && self.holds == 0 && self.proposed.len() < MAX_IN_FLIGHT
+        !self.waiting.is_empty()
+            && self.holds == 0
+            && self.grace_ends.is_none()
+            && self.proposed.len() < MAX_IN_FLIGHT
     }
 
     /// Returns whether the queued writes gain from waiting for the entries in flight.

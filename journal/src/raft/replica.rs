@@ -271,6 +271,12 @@ impl Replica {
         overlap.map_or(Duration::ZERO, |(_, end)| end.saturating_duration_since(Instant::now()))
     }
 
+    /// Returns how long writes wait for a lapsed lease. By then a quorum that has lost this leader
+    /// has elected another.
+    pub(crate) fn whole_grace(&self) -> Duration {
+        2 * Length::Full.of(self.timing.election_max_ms)
+    }
+
     /// Prepares for a change of the group's leader or members. The next leader would not know of
     /// an overlap, so this waits for its end.
     pub(super) async fn prepare_change(&self) {

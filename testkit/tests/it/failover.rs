@@ -1,5 +1,7 @@
 //! How soon a leader is replaced, and what idle shards cost, in virtual time.
 
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
 use duractor_journal::Role;
 
 use crate::{
@@ -53,6 +55,62 @@ fn silent_leader_is_replaced_after_its_lease() {
             assert!((250..700).contains(&took.as_millis()), "{took:?}");
         });
     }
+}
+
+/// Counts the runs of a singleton: those that have started, and those that have stopped.
+struct Running(Arc<[AtomicU64; 2]>);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.0[1].fetch_add(1, Relaxed);
+    }
+}
+
+#[test]
+fn lapsed_lease_stops_singletons_but_keeps_entities_and_their_commands() {
+    let sim = Sim::new(|node, world: &World| {
+        let runs = world.shared("runs", Arc::<[AtomicU64; 2]>::default);
+        node.register(Counter).singleton("only", move |_| {
+            runs[0].fetch_add(1, Relaxed);
+            let running = Running(runs.clone());
+            async move {
+                let _running = running;
+                std::future::pending::<Result<(), duractor::BoxError>>().await
+            }
+        })
+    });
+    let sim = sim.nodes(3).shards(1).config("timing.heartbeat_ms", 50);
+    let sim = sim.config("timing.election_min_ms", 150).config("timing.election_max_ms", 300);
+    passes(sim, 2, async |world: World| {
+        world.advance(IDLE).await;
+        let runs = world.shared("runs", Arc::<[AtomicU64; 2]>::default);
+        let runs = || [0, 1].map(|at| runs[at].load(Relaxed));
+        let leader = (1..=3).find(|node| leads(&world, *node, 0)).unwrap();
+        let node = world.node(leader).unwrap();
+        let ask = |key: &str| node.entity::<Counter>(key).unwrap().ask(Count).into_future();
+        for key in ["idle", "early", "late"] {
+            ask(key).await.unwrap();
+        }
+        let [started, stopped] = runs();
+
+        // The followers still hear the leader, so they elect no other.
+        let cut = || (1..=3).filter(|it| *it != leader).for_each(|it| world.cut(it, leader));
+        cut();
+        let early = ask("early");
+        world.advance(millis(300)).await;
+        assert_eq!(runs(), [started, stopped + 1]);
+        let late = ask("late");
+        world.advance(millis(20)).await;
+        world.heal();
+        assert_eq!((early.await.unwrap(), late.await.unwrap()), (2, 2));
+        world.advance(secs(3)).await;
+        assert_eq!(runs(), [started + 1, stopped + 1]);
+        assert_eq!(node.active_entity_count::<Counter>().unwrap(), 3);
+
+        cut();
+        world.advance(secs(4)).await;
+        assert_eq!(node.active_entity_count::<Counter>().unwrap(), 0, "the pause has a limit");
+    });
 }
 
 mod slow {

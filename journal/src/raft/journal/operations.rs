@@ -189,6 +189,11 @@ impl Journal for LogJournal {
         self.registry.replica(shard).map(|replica| replica.overlap()).unwrap_or_default()
     }
 
+    fn grace(&self, shard: ShardId, epoch: Term) -> std::time::Duration {
+        let replica = self.registry.replica(shard);
+        replica.map(|it| it.proposals.grace(epoch, it.whole_grace())).unwrap_or_default()
+    }
+
     fn has_replica(&self, shard: ShardId) -> bool {
         self.group(shard).role != Role::Outside
     }

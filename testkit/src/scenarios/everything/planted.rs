@@ -61,6 +61,8 @@ bugs! {
         OldRecordAccepted = "old-record-accepted", plants node_defect::OldRecordAccepted;
         /// Two mirrors can be used only together.
         MirrorsNeedBoth = "mirrors-need-both", plants backup::MirrorsNeedBoth;
+        /// A shard stays paused although its lease has returned.
+        PauseOutlastsLapse = "pause-outlasts-lapse", plants node_defect::PauseOutlastsLapse;
     }
     const ALL: &[Self];
 }
@@ -93,6 +95,7 @@ impl Defect {
             Self::OldRecordAccepted => (&[Name::Witness], "witness_put_back"),
             Self::InheritedEventsMissed => (&[Postgres, Name::Splits, Backups], "location_emptied"),
             Self::StaleTakesOver => (&[Name::Witness], "stale_node_started"),
+            Self::PauseOutlastsLapse => (&[Name::Witness, Name::Actors], "snapshots_removed"),
             Self::OldClaimAccepted => (&[Name::Witness], "old_copy_alone"),
         };
         plan.is_redundant = self == Self::RepairUnwritten;
@@ -105,5 +108,9 @@ impl Defect {
         features.iter().for_each(|name| plan.enable(*name));
         plan.sizes = if features.is_empty() { &[3] } else { &[STANDALONE] };
         (plan.mistakes, plan.first_mistake) = (1, Some(mistake));
+        if self == Self::PauseOutlastsLapse {
+            // Any change of the owner would end the pause.
+            (plan.faults, plan.fault_rate, plan.mistakes) = ([Fault::Partition].into(), 0.1, 0);
+        }
     }
 }
