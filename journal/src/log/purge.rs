@@ -35,6 +35,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a step is awaited while something is known to prevent it. This is longer than the time
 /// after which a stalled group's entries are moved.
 const OBSTACLE_TIMEOUT: Duration = Duration::from_secs(15);
+/// The approximate number of directory pages that are read to examine a file for one entity.
+const READS_PER_LOOKUP: usize = 4;
 
 /// The log's [`Purger`].
 #[derive(Clone)]
@@ -199,7 +201,7 @@ fn affected(
 /// Returns whether a file has an entity that is erased, or whose shard a newer file replaces. Only
 /// the directory is read, unless a hash matches.
 fn has_erased(set: &FileSet, sealed: &Sealed, marked: &[Option<u64>]) -> Result<bool, ReadMiss> {
-    for page in 0..sealed.trailer.pages {
+    for page in pages_to_examine(set, sealed)? {
         for (hash, offset) in sealed.page(page, ReadMode::Blocking)? {
             let shard = set.map().of_hash(hash);
             if set.replaced_after(shard, sealed.header.last) {
@@ -215,6 +217,34 @@ fn has_erased(set: &FileSet, sealed: &Sealed, marked: &[Option<u64>]) -> Result<
         }
     }
     Ok(false)
+}
+
+/// Returns the directory pages that erased entities would be on, or all pages if that is no more
+/// work or a shard has been replaced.
+fn pages_to_examine(set: &FileSet, sealed: &Sealed) -> Result<BTreeSet<u64>, ReadMiss> {
+    let (pages, mut hashes) = (sealed.trailer.pages, Vec::new());
+    let most = pages as usize / READS_PER_LOOKUP;
+    for shard in set.map().shards() {
+        if set.replaced_after(shard, sealed.header.last) || hashes.len() > most {
+            return Ok((0..pages).collect());
+        }
+        hashes.extend(set.erased(shard, ReadMode::Blocking)?.hashes(most + 1));
+    }
+    if hashes.len() > most {
+        return Ok((0..pages).collect());
+    }
+    let mut found = BTreeSet::new();
+    for hash in hashes {
+        // Entities with the same hash can continue on later pages.
+        let first = sealed.first_page_reaching(hash, ReadMode::Blocking)?.unwrap_or(pages);
+        for page in first..pages {
+            found.insert(page);
+            if sealed.page(page, ReadMode::Blocking)?.last().is_some_and(|(last, _)| *last > hash) {
+                break;
+            }
+        }
+    }
+    Ok(found)
 }
 
 fn has_deleted(sealed: &Sealed, deleted: &[(EntityId, Seq)]) -> Result<bool, ReadMiss> {

@@ -146,6 +146,12 @@ impl Erased {
         self.entries().range(least..).next().is_some_and(|(digest, _)| digest.starts_with(&hash))
     }
 
+    /// Returns the hashes of up to `max` erased entities.
+    pub(crate) fn hashes(&self, max: usize) -> Vec<u64> {
+        let hash = |digest: &[u8; 32]| digest.first_chunk().copied().map(u64::from_be_bytes);
+        self.entries().keys().take(max).filter_map(hash).collect()
+    }
+
     /// Returns the index of the entry that erased an entity.
     pub(crate) fn entry(&self, entity: &EntityId) -> Option<u64> {
         if self.is_empty() || !self.has_hash(entity.hash64()) {

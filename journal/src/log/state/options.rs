@@ -93,7 +93,8 @@ pub struct LogConfig {
     /// interval if that is shorter.
     pub scrub_interval_ms: u64,
     /// The rate limit for the scrub's reads, in bytes per second, including those on behalf of
-    /// other nodes. Defaults to 8 MiB. 0 means unlimited.
+    /// other nodes. Defaults to 8 MiB. 0 means unlimited. While the node writes, the scrub also
+    /// shares a quarter of the time with sealing and merging.
     pub scrub_bytes_per_s: u64,
     /// The keys with which the log is encrypted. Defaults to `None`, with which an encrypted log
     /// cannot be opened.

@@ -608,6 +608,29 @@ async fn new_entities_are_looked_up_without_reading_the_files() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn many_entities_are_sealed_and_searched_for_erasures_with_few_reads() {
+    const ENTITIES: u64 = 20_000;
+    let disk = CrashDisk::default();
+    let config = LogConfig { shards: 1, segment_bytes: 4 << 20, ..LogConfig::new(config().dir) };
+    let journal = LogJournal::open(config, env(&disk, 1)).await.unwrap();
+    let epoch = journal.claim(ShardId(0)).await.unwrap();
+    let batch = |n| new_batch(order(n), 0, vec![NewEvent::new("placed", 1, "")]);
+    let appends = (0..ENTITIES).map(|n| journal.append(AppendBatch { epoch, ..batch(n) }));
+    try_join_all(appends).await.unwrap();
+    let purge = async || {
+        let before = disk.reads();
+        let rewritten = journal.purger().unwrap().purge(Vec::new()).await.unwrap();
+        (rewritten, disk.reads() - before)
+    };
+    let (_, reads) = purge().await;
+    assert!(reads < ENTITIES / 10, "{reads} reads to seal");
+    erasure::record(&*journal, Erasure::of(&order(7), 1), epoch, Timestamp(0)).await.unwrap();
+    assert_eq!(purge().await.0, 1);
+    let (rewritten, reads) = purge().await;
+    assert!(rewritten == 0 && reads < 40, "{reads} reads of a directory with 80 pages");
+}
+
 /// Each range of a scrub and each page of a listing begins with a seek.
 #[tokio::test(start_paused = true)]
 async fn seek_reads_no_entities_before_its_target() {

@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::{
-    commands::{NODES, on, on_all},
+    commands::{NODES, drive, look, on, on_all},
     service::{Arrivals, EVENT_BYTES, Load, Order, READER, ROLE, Seen},
     start::{cluster_row, cpu_seconds, setup, start_with},
 };
@@ -50,6 +50,8 @@ pub(crate) async fn run(run: &Run, args: &Tier) -> Result {
         };
         if is_tiered {
             let (_, project_s, _) = run.busy("projecting", watched(&cluster, project)).await?;
+            // The new node would rebuild its read model during the copy.
+            on::<()>(&cluster, 1, Order::Project(false)).await?;
             let replace = watched(&cluster, replace(&cluster));
             let ((), replace_s, peak) = run.busy("replacing a node", replace).await?;
             row = row.number("project_s", project_s).number("replace_s", replace_s);
@@ -84,20 +86,17 @@ async fn watched<T>(
 
 /// Returns the number of commands that succeeded, and the errors of the others.
 async fn write(cluster: &Cluster, args: &Tier) -> Result<(u64, Vec<String>)> {
-    let arrivals = Arrivals::Callers(args.callers.div_ceil(NODES as usize));
-    let load = Load { entities: args.entities, keys: Keys::Uniform, arrivals };
-    on_all::<()>(cluster, Order::Drive(Some(load))).await?;
-    let latency = Latency::new()?;
-    let mut errors = Vec::new();
-    while latency.total().count * (EVENT_BYTES as u64) < args.events_mb * 1_000_000 {
+    let arrivals = Arrivals::Callers(args.callers);
+    drive(cluster, Load { entities: args.entities, keys: Keys::Uniform, arrivals }).await?;
+    let (mut events, mut errors) = (0, Vec::new());
+    while events * (EVENT_BYTES as u64) < args.events_mb * 1_000_000 {
         sleep(Duration::from_millis(250)).await;
-        for seen in on_all::<Seen>(cluster, Order::Look).await? {
-            latency.add(&seen.latencies);
-            errors.extend(seen.errors);
-        }
+        let (calls, failed) = look(cluster).await?;
+        events += calls.count;
+        errors.extend(failed);
     }
     on_all::<()>(cluster, Order::Drive(None)).await?;
-    Ok((latency.total().count, errors))
+    Ok((events, errors))
 }
 
 /// Replaces the last node, and waits until its successor votes in every group.
