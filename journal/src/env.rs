@@ -6,6 +6,8 @@
 //! traits, which `clippy.toml` enforces. Monotonic time comes from Tokio's clock, which a
 //! simulation pauses.
 
+#[doc(hidden)]
+pub mod memory;
 #[cfg(target_os = "linux")]
 mod suspend;
 
@@ -18,6 +20,7 @@ use std::{
 use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 
+pub use self::memory::Memory;
 use crate::{
     disk::{Disk, StdDisk},
     id::Timestamp,
@@ -68,6 +71,12 @@ pub trait Offload: Send + Sync + 'static {
     /// returns at once, as in a simulation.
     fn pause(&self, time: Duration) {
         let _ = time;
+    }
+
+    /// Returns the memory of the process in which the work runs. Must not block. The default is
+    /// `None`, with which a node has no memory limit.
+    fn memory(&self) -> Option<Memory> {
+        None
     }
 }
 
@@ -163,6 +172,10 @@ impl Offload for Threads {
     #[allow(clippy::disallowed_methods, reason = "this is the production `Offload`")]
     fn pause(&self, time: Duration) {
         std::thread::sleep(time);
+    }
+
+    fn memory(&self) -> Option<Memory> {
+        Memory::read()
     }
 }
 

@@ -14,6 +14,7 @@ use duractor_journal::{
 use futures_util::{FutureExt, StreamExt, future::BoxFuture};
 use ractor::{Actor, ActorRef};
 use tokio::{sync::oneshot, time::Instant};
+use tracing::Instrument;
 
 use super::{
     controller::{
@@ -30,6 +31,7 @@ use super::{
         witness,
     },
     data_dir::{counters::PeerCounters, mirror_file::MirrorFile},
+    isolation,
     links::watch_certificate,
     model::{
         error::{ClusterError, RejectReason},
@@ -202,6 +204,7 @@ impl Cluster {
         new: bool,
         restorer: Option<Arc<dyn Restorer>>,
     ) -> BoxFuture<'static, Result<Self, ClusterError>> {
+        let env = parts.config.runtime.isolate_cluster.then(|| parts.env.clone());
         let run = async move {
             // The node's builder may still supply the site, and checks that itself.
             check_environment(Some(&parts.config), Applied { encryption: false, site: true })?;
@@ -221,7 +224,29 @@ impl Cluster {
             }
             founded.map(|()| cluster)
         };
-        run.boxed()
+        Self::isolate(run.boxed(), env).boxed()
+    }
+
+    /// Runs the start on the cluster's [own runtime](isolation), if it gets one.
+    async fn isolate(
+        start: BoxFuture<'static, Result<Self, ClusterError>>,
+        env: Option<Env>,
+    ) -> Result<Self, ClusterError> {
+        let Some(runtime) = env.as_ref().and_then(isolation::start) else { return start.await };
+        let task = Arc::new(tokio::sync::Mutex::new(runtime.spawn(start.in_current_span())));
+        let abandoned = task.clone();
+        let clean_up = async move {
+            let task = &mut *abandoned.lock().await;
+            task.abort();
+            if let Ok(Ok(cluster)) = task.await {
+                cluster.shutdown().await;
+            }
+        };
+        let ended = or_clean_up(async { (&mut *task.lock().await).await }, clean_up).await;
+        ended.unwrap_or_else(|error| match error.try_into_panic() {
+            Ok(panic) => std::panic::resume_unwind(panic),
+            Err(_) => Err(ClusterError::Closed),
+        })
     }
 
     /// Awaits a step of startup, and shuts the node down if the returned future is dropped first.

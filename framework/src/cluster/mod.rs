@@ -31,6 +31,7 @@ pub(crate) mod controller;
 pub(crate) mod data_dir;
 mod force_new;
 mod handle;
+mod isolation;
 mod links;
 pub(crate) mod model;
 mod operations;

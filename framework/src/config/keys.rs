@@ -184,6 +184,13 @@ pub const KEYS: &[Key] = &[
         "How long a node that discarded a log tail waits for absent voters before it risks losing \
          writes; 0 for no limit",
     ),
+    key(
+        "runtime.memory_bytes",
+        "0",
+        Number(0, 1 << 50),
+        "Memory that the process may use; 0 for the limit of its container or machine",
+    ),
+    key("runtime.isolate_cluster", "true", Switch, "Whether replication has its own threads"),
     key("witness.url", "", Path, "Shared location that lets one of two nodes continue alone"),
     key(
         "witness.takeover_ms",

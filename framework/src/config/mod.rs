@@ -48,6 +48,7 @@ mod quantity;
 mod registered;
 mod reloadable;
 mod resolve;
+mod runtime;
 mod sections;
 mod site;
 mod sources;
@@ -71,6 +72,7 @@ pub use journal::JournalSection;
 pub use load::Loader;
 pub use projections::ProjectionsSection;
 pub use reloadable::Reloadable;
+pub use runtime::RuntimeSection;
 pub use sections::{
     ClusterSection, Config, DenySection, DiscoverySection, LogSection, NetSection, NodeSection,
     RecoverySection, ScrubSection, Setting, TimingSection, TlsSection,

@@ -16,6 +16,7 @@ use super::{
     journal::JournalSection,
     keys::{KEYS, Key},
     projections::ProjectionsSection,
+    runtime::RuntimeSection,
     site::SiteSection,
     sources::{DEFAULT, PROGRAM, Provenance},
     tenants::TenantsSection,
@@ -102,6 +103,9 @@ pub struct Config {
     /// Settings of tiered history.
     #[serde(default)]
     pub tier: TierSection,
+    /// Settings of the node's memory and threads.
+    #[serde(default)]
+    pub runtime: RuntimeSection,
 }
 
 fn default_state_replicas() -> u16 {

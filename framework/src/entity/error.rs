@@ -48,10 +48,11 @@ pub enum AskError {
         /// The number of items, such as commands or deliveries, that count against the limit.
         waiting: usize,
     },
-    /// The node has reached its limit of pending commands (backpressure). Retry later.
-    #[error("the node is busy: {open} commands are waiting")]
+    /// The entity's node is overloaded, short of memory, or has reached its limit of pending commands
+    /// (backpressure). Retry later.
+    #[error("the node is busy: {}", busy_cause(*open))]
     NodeBusy {
-        /// The number of commands that are queued or in progress.
+        /// The number of commands that are queued or in progress, or 0 if memory is short.
         open: u64,
     },
     /// No reply arrived within the timeout. The command may have been executed, or may still be.
@@ -276,6 +277,13 @@ pub enum AskError {
         /// The operation, such as `"take part in a transaction"`.
         what: &'static str,
     },
+}
+
+fn busy_cause(open: u64) -> String {
+    match open {
+        0 => "its memory is nearly exhausted".to_owned(),
+        _ => format!("{open} commands are waiting"),
+    }
 }
 
 impl AskError {

@@ -62,6 +62,7 @@ impl Node {
             declared: Declarations::default(),
             services: services::all(),
             tenants: None,
+            memory_limit: None,
             tracer: None,
         }
     }
@@ -92,6 +93,7 @@ pub struct NodeBuilder {
     /// The services, which hold their own settings.
     pub(crate) services: Services,
     tenants: Option<TenantsSection>,
+    memory_limit: Option<u64>,
     tracer: Option<Arc<dyn Tracer>>,
 }
 
@@ -137,11 +139,12 @@ impl NodeBuilder {
         self
     }
 
-    /// Applies a configuration's `encryption`, `erasure`, `log`, `scrub`, `site` and `tenants` settings
+    /// Applies a configuration's `encryption`, `erasure`, `log`, `runtime`, `scrub`, `site` and `tenants` settings
     /// to a standalone node. A cluster node takes them from its cluster's configuration.
     pub fn storage(mut self, config: &Config) -> Self {
         self.storage.configure(config);
         self.tenants.get_or_insert_with(|| config.tenants.clone());
+        self.memory_limit.get_or_insert(config.runtime.memory_bytes);
         self.services.0.iter_mut().for_each(|service| service.configure(config));
         self
     }
@@ -240,6 +243,16 @@ impl NodeBuilder {
     /// their mailboxes.
     pub fn max_pending_commands(self, commands: u64) -> Self {
         Self { max_open: commands, ..self }
+    }
+
+    /// Sets the resident memory in bytes that the process may use. Defaults to
+    /// `runtime.memory_bytes`, and 0 is the limit of its container or machine. Works only on Linux.
+    ///
+    /// While the memory grows above 80% of the limit, the node passivates idle entities early. While
+    /// it grows above 90%, and always above 97%, the node rejects callers' commands with
+    /// [`AskError::NodeBusy`](crate::AskError::NodeBusy).
+    pub fn memory_limit(self, bytes: u64) -> Self {
+        Self { memory_limit: Some(bytes), ..self }
     }
 
     /// The former name of [`max_pending_commands`](Self::max_pending_commands).
@@ -376,6 +389,8 @@ impl NodeBuilder {
         if let Some(limits) = self.tenants.as_ref().or(configured) {
             shared.tenant_limiter.configure(limits);
         }
+        let configured = self.cluster.as_ref().map(|it| it.config().runtime.memory_bytes);
+        shared.memory.set_limit(self.memory_limit.or(configured).unwrap_or(0));
         let startup = Startup {
             shared,
             cluster: self.cluster,

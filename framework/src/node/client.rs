@@ -45,7 +45,10 @@ use crate::{
     sharding::router::{
         ClientCommands, Outgoing, Precondition, Route, Router, decode_remote_reply,
     },
-    support::task::deadline,
+    support::{
+        load_shedder::{LoadShedder, Owner},
+        task::deadline,
+    },
 };
 
 /// The default ask timeout. Equals the default of
@@ -125,6 +128,7 @@ struct Inner {
     router: Arc<Router>,
     map: SharedShardMap,
     shapes: ClientShapes,
+    shedder: LoadShedder,
     closed: AtomicBool,
     env: Env,
     stores: Arc<Stores>,
@@ -170,12 +174,22 @@ impl Client {
             let shards = map.count();
             let router =
                 Router::start(connection.transport(), map.clone(), ClientCommands::default(), &env);
-            let (closed, stores, watches, tracer) = Default::default();
+            let (shedder, closed, stores, watches, tracer) = Default::default();
             let shapes = ClientShapes::new(router.clone(), map.initial());
             // If this fails, the first command tries again.
             let _ = shapes.fetch(deadline(PREFETCH_TIMEOUT)).await;
-            let inner =
-                Inner { connection, router, map, shapes, closed, env, stores, watches, tracer };
+            let inner = Inner {
+                connection,
+                router,
+                map,
+                shapes,
+                shedder,
+                closed,
+                env,
+                stores,
+                watches,
+                tracer,
+            };
             let client = Self { inner: Arc::new(inner), preferred: None };
             let me = client.inner.router.me();
             tracing::info!(%me, shards, "client connected to the cluster");
@@ -354,7 +368,12 @@ impl<E: Handle<C>, C: Command> IntoFuture for ClientAsk<E, C> {
             let outgoing = Outgoing::of::<C>(&id, &payload, &options);
             let shape = Some((E::KIND, CommandLayout::of::<C>()));
             let tries = (options.request_id.is_some(), deadline);
-            decode_remote_reply::<C>(inner.send(&outgoing, shape, tries).await?)
+            let owner = Owner::Remote(inner.router.known(inner.map.of(&id)));
+            let admitted = inner.shedder.admit(owner, (Instant::now(), timeout));
+            let admitted = admitted.map_err(|open| AskError::NodeBusy { open })?;
+            let reply = inner.send(&outgoing, shape, tries).await;
+            admitted.finish(reply.is_ok());
+            decode_remote_reply::<C>(reply?)
         })
     }
 }

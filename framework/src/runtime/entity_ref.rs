@@ -515,11 +515,13 @@ impl<E: Handle<C>, C: Command> IntoFuture for Ask<E, C> {
 
     /// Sends the command and returns a future that waits for the reply.
     fn into_future(self) -> Self::IntoFuture {
-        if let Err(error) = self.entity.admit() {
-            return Box::pin(std::future::ready(Err(error)));
+        let admitted = self.entity.admit();
+        let Ask { entity: EntityRef { kind, id, is_limited, .. }, command, timeout, options } =
+            self;
+        match admitted.and_then(|()| Destination::new(kind, id, options, (timeout, is_limited))) {
+            Ok(destination) => destination.send::<E, C>(command),
+            Err(error) => Box::pin(std::future::ready(Err(error))),
         }
-        let Ask { entity: EntityRef { kind, id, .. }, command, timeout, options } = self;
-        Destination::new(kind, id, options, timeout).send::<E, C>(command)
     }
 }
 

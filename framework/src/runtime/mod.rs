@@ -21,6 +21,7 @@ pub(crate) mod inbound;
 pub(crate) mod kind;
 pub(crate) mod lineage_watch;
 pub(crate) mod mailbox;
+pub(crate) mod memory_budget;
 pub(crate) mod metrics;
 pub(crate) mod node_context;
 pub(crate) mod observed;

@@ -47,9 +47,16 @@ use crate::{
         txn::RawStep,
     },
     runtime::{
-        clock_watch::ClockWatch, command_counters::CommandCounters, feeds::Feeds,
-        lineage_watch::LineageWatch, observed::Observed, quarantine_log::QuarantineLog,
-        recent_commands::Sampler, tenant_limiter::TenantLimiter, watchdog::Watchdog,
+        clock_watch::ClockWatch,
+        command_counters::CommandCounters,
+        feeds::Feeds,
+        lineage_watch::LineageWatch,
+        memory_budget::{MemoryBudget, Resize},
+        observed::Observed,
+        quarantine_log::QuarantineLog,
+        recent_commands::Sampler,
+        tenant_limiter::TenantLimiter,
+        watchdog::Watchdog,
     },
     sharding::{
         ownership::{OwnershipEpoch, ShardOwnership},
@@ -57,8 +64,10 @@ use crate::{
         singleton_tracker::SingletonTracker,
         snapshot_replication::SnapshotReplicator,
     },
-    support::task::until,
-    support::task::{AbortOnDrop, spawn},
+    support::{
+        load_shedder::LoadShedder,
+        task::{AbortOnDrop, spawn, until},
+    },
 };
 
 /// How long commands wait for this node to claim a shard that it leads.
@@ -126,6 +135,9 @@ pub(crate) trait DynRegistry: Send + Sync {
     /// Passivates entities that have been idle too long or exceed the limit. `now` is from
     /// [`NodeContext::millis`].
     fn sweep(&self, now: u64);
+
+    /// Changes the number of entities that the memory budget allows.
+    fn resize(&self, resize: Resize, now: u64);
 
     /// Makes every entity finish or reject its queued commands, and then passivate.
     fn close_all(&self, reject: bool);
@@ -265,6 +277,8 @@ pub(crate) struct NodeContext {
     pub(crate) permits: Arc<Semaphore>,
     /// The maximum number of pending commands on the node.
     pub(crate) max_open: u64,
+    pub(crate) shedder: LoadShedder,
+    pub(crate) memory: MemoryBudget,
     pub(crate) counters: CommandCounters,
     pub(crate) recent: Sampler,
     /// The number of pending commands that are accepted work, and do not count against `max_open`.
@@ -350,6 +364,8 @@ impl NodeContext {
             limits,
             permits: Arc::new(Semaphore::new(recoveries.clamp(1, Semaphore::MAX_PERMITS))),
             max_open,
+            shedder: LoadShedder::default(),
+            memory: MemoryBudget::default(),
             counters: CommandCounters::default(),
             recent: Sampler::new(),
             accepted_work: AtomicU64::new(0),
@@ -449,6 +465,14 @@ impl NodeContext {
     /// Returns the milliseconds since the node started.
     pub(crate) fn millis(&self, now: Instant) -> u64 {
         now.saturating_duration_since(self.start).as_millis() as u64
+    }
+
+    /// Applies the memory budget, if a measurement is due. No mailbox may be locked.
+    pub(crate) fn check_memory(&self) {
+        let now = self.millis(Instant::now());
+        if let Some(resize) = self.memory.sample(now, &*self.env.offload) {
+            self.all_kinds().unwrap_or_default().iter().for_each(|kind| kind.resize(resize, now));
+        }
     }
 
     /// Returns for how much longer a test has paused the periodic checks.

@@ -26,6 +26,7 @@ use crate::{
     runtime::{
         idle_tracker::IdleTracker,
         mailbox::{EntityRegistry, Mailbox, RejectedCommand},
+        memory_budget::Resize,
         node_context::{DynRegistry, NodeContext},
         replica_cache::ReplicaRead,
         stored_reply::or_stored_reply,
@@ -35,6 +36,9 @@ use crate::{
     support::task::{gradually, spawn},
 };
 
+/// The most entities that one command passivates, which takes some milliseconds.
+const EVICTIONS_AT_ONCE: usize = 1024;
+
 impl EntityRegistry {
     /// Puts a command in its entity's mailbox.
     pub(crate) fn offer(
@@ -42,6 +46,7 @@ impl EntityRegistry {
         id: &EntityId,
         mut envelope: BoxEnvelope,
     ) -> Result<(), RejectedCommand> {
+        self.shared.check_memory();
         loop {
             if let Err(error) = self.shared.check_open() {
                 return Err(RejectedCommand { error, envelope });
@@ -109,7 +114,8 @@ impl EntityRegistry {
     /// it.
     fn excess(&self) -> usize {
         let settings = self.settings();
-        let limit = if settings.remember { usize::MAX } else { settings.active_limit };
+        let limit = settings.active_limit.min(self.capacity.load(Relaxed));
+        let limit = if settings.remember { usize::MAX } else { limit };
         self.active.load(Relaxed).saturating_sub(limit)
     }
 
@@ -296,8 +302,15 @@ impl DynRegistry for EntityRegistry {
         if let Some(limit) = now.checked_sub(timeout) {
             while self.evict(limit, now) {}
         }
-        for _ in 0..self.excess() {
+        for _ in 0..self.excess().min(10 * EVICTIONS_AT_ONCE) {
             self.evict_one(now);
+        }
+    }
+
+    fn resize(&self, resize: Resize, now: u64) {
+        self.capacity.store(resize.apply(self.capacity.load(Relaxed), self.active()), Relaxed);
+        if self.capacity.load(Relaxed) < self.settings().active_limit {
+            (0..self.excess().min(EVICTIONS_AT_ONCE)).for_each(|_| self.evict_one(now));
         }
     }
 

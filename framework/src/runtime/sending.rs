@@ -22,7 +22,10 @@ use crate::{
     },
     runtime::{all_voters, dispatch::await_reply, mailbox::EntityRegistry},
     sharding::router::{Behind, Outgoing, Route, Router, decode_remote_reply},
-    support::task::deadline_from,
+    support::{
+        load_shedder::{Admitted, Owner},
+        task::deadline_from,
+    },
 };
 
 type ReplyFuture<C> = BoxFuture<'static, Result<<C as Command>::Reply, AskError>>;
@@ -37,19 +40,24 @@ pub(super) struct Destination {
     id: EntityId,
     options: Options,
     deadline: Instant,
+    admitted: Option<Admitted>,
 }
 
 impl Destination {
+    /// Fails if `may_shed` and the entity's owner is overloaded.
     pub(super) fn new(
         kind: Arc<EntityRegistry>,
         id: EntityId,
         mut options: Options,
-        timeout: Duration,
-    ) -> Self {
-        let deadline = deadline_from(*options.arrived.insert(Instant::now()), timeout);
+        (timeout, may_shed): (Duration, bool),
+    ) -> Result<Self, AskError> {
+        let now = *options.arrived.insert(Instant::now());
+        let may_shed = may_shed && !is_reserved(id.kind());
+        let admitted = may_shed.then(|| admit(&kind, &id, (now, timeout))).transpose()?;
+        let deadline = deadline_from(now, timeout);
         options.deadline = Some(deadline);
         join_current_trace(&kind, &id, &mut options);
-        Self { kind, id, options, deadline }
+        Ok(Self { kind, id, options, deadline, admitted })
     }
 
     /// Sends the command, and returns a future that waits for the reply. If this node runs the
@@ -60,10 +68,10 @@ impl Destination {
             let (reply, receiver) = oneshot::channel();
             let envelope = asked::<E, C>(command, std::mem::take(&mut self.options), reply);
             let offered = known.and_then(|()| self.offer(envelope, receiver));
-            let Self { kind, id, deadline, .. } = self;
-            return Box::pin(
-                async move { receive::<E, C>(wait(offered, &id, deadline).await, &kind) },
-            );
+            let Self { kind, id, deadline, admitted, .. } = self;
+            return Box::pin(async move {
+                receive::<E, C>(wait(offered, &id, deadline).await, admitted, &kind)
+            });
         };
         // Reject an unencodable command even locally, so that an encoding error always means that
         // it was not executed.
@@ -77,7 +85,9 @@ impl Destination {
             let envelope = asked::<E, C>(command, routed.to.options.clone(), reply);
             routed.first = Some(routed.to.offer(envelope, receiver));
         }
-        Box::pin(async move { receive::<E, C>(routed.run().await, &routed.to.kind) })
+        Box::pin(async move {
+            receive::<E, C>(routed.run().await, routed.to.admitted.take(), &routed.to.kind)
+        })
     }
 
     /// Puts a command in its entity's mailbox on this node.
@@ -89,6 +99,21 @@ impl Destination {
         self.kind.offer(&self.id, envelope)?;
         Ok(receiver)
     }
+}
+
+/// Counts a command against the limit of its entity's owner.
+fn admit(
+    kind: &EntityRegistry,
+    id: &EntityId,
+    times: (Instant, Duration),
+) -> Result<Admitted, AskError> {
+    let shared = &kind.shared;
+    let owner = match shared.router.as_ref().map(|router| (router, shared.map.of(id))) {
+        Some((router, shard)) if !kind.owns(shard) => Owner::Remote(router.known(shard)),
+        _ => Owner::Local,
+    };
+    let admitted = shared.shedder.admit(owner, times).map_err(|open| AskError::NodeBusy { open });
+    admitted.inspect_err(|error| shared.counters.refuse(error))
 }
 
 /// Adds the caller's trace context to a command for one of the application's entities.
@@ -114,8 +139,12 @@ enum Received {
 /// Restores the type of a reply, and counts a failure.
 fn receive<E: Handle<C>, C: Command>(
     received: Result<Received, AskError>,
+    admitted: Option<Admitted>,
     kind: &EntityRegistry,
 ) -> Result<C::Reply, AskError> {
+    if let Some(admitted) = admitted {
+        admitted.finish(received.is_ok());
+    }
     let reply = match received {
         Ok(Received::Local(answered)) => Ok(into_reply::<E, C>(answered)),
         Ok(Received::Remote(node, reply)) => decode_remote_reply::<C>((node, reply)),
@@ -185,7 +214,7 @@ impl Routed {
 
     async fn here(&mut self, offered: Offered) -> Result<Received, AskError> {
         self.way.try_local();
-        let Destination { kind, id, options, deadline } = &self.to;
+        let Destination { kind, id, options, deadline, .. } = &self.to;
         let reply = wait(offered, id, *deadline).await?;
         if options.ack == Ack::All {
             all_voters::wait(&kind.shared, id, *deadline).boxed().await?;

@@ -136,6 +136,7 @@ impl Actor for RootActor {
         match message {
             RootMessage::Sweep => {
                 let now = self.shared.millis(tokio::time::Instant::now());
+                self.shared.check_memory();
                 self.kinds.iter().for_each(|kind| kind.sweep(now));
                 self.shared.clock_watch.check(&*self.shared.env.clock);
                 // With short idle timeouts, sweeps run many times per second.

@@ -6,6 +6,7 @@ pub(crate) mod coverage;
 pub(crate) mod hangup;
 pub(crate) mod hash;
 pub(crate) mod listing;
+pub(crate) mod load_shedder;
 pub(crate) mod locks;
 #[cfg(feature = "planted")]
 #[doc(hidden)]

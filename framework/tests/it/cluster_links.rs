@@ -222,3 +222,29 @@ async fn expiring_certificate_is_reported_as_problem() {
     until("the problems to be reported", &[&cluster], is_reported).await;
     cluster.shutdown().await;
 }
+
+#[test]
+fn journal_outlasts_a_blocked_application_only_for_a_while() {
+    let (dir, ca) = home_with_ca();
+    let mut application = tokio::runtime::Builder::new_multi_thread();
+    let application = application.worker_threads(1).enable_all().build().unwrap();
+    let start = Cluster::bootstrap(config(dir.path(), &ca, 1, &[]), Env::production());
+    let cluster = application.block_on(async { ready(start.await).await });
+    let (unblock, blocked) = std::sync::mpsc::channel::<()>();
+    let (begin, began) = std::sync::mpsc::channel();
+    application.spawn(async move { (begin.send(()), blocked.recv()) });
+    began.recv().unwrap();
+
+    let outside = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    outside.block_on(async {
+        let (entity, clusters) = (EntityId::new("note", "a").unwrap(), [&cluster]);
+        let (began, mut seq) = (Instant::now(), 1);
+        while tokio::time::timeout(secs(2), append(&clusters, &entity, seq)).await.is_ok() {
+            assert!(began.elapsed() < TIMEOUT, "a node that stays blocked must stop responding");
+            seq += 1;
+        }
+        assert!(seq > 1);
+    });
+    drop(unblock);
+    application.block_on(cluster.shutdown());
+}

@@ -1,6 +1,9 @@
 //! Tests that no command is lost through passivation, restarts, quarantine or shutdown.
 
-use duractor::Eviction;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use duractor::{Env, Eviction};
+use duractor_journal::env::{Memory, Offload};
 
 use crate::common::*;
 
@@ -733,4 +736,77 @@ async fn standalone_node_has_one_shard_unless_its_directory_has_more() {
     }
     let other = Node::builder(new.path()).shards(12).start().await;
     assert_err_contains(other, "created with 1 shards, but 12 are configured");
+}
+
+/// A process whose memory a test sets, in percent of its limit.
+struct Process(Env, AtomicU64);
+
+impl Offload for Process {
+    fn run(&self, job: Box<dyn FnOnce() + Send>) {
+        self.0.offload.run(job);
+    }
+
+    fn worker(&self, name: &str, work: futures_util::future::BoxFuture<'static, ()>) {
+        self.0.offload.worker(name, work);
+    }
+
+    fn memory(&self) -> Option<Memory> {
+        Some(Memory { used: self.1.load(Ordering::Relaxed), limit: 1000 })
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn growing_memory_passivates_entities_and_then_rejects_commands() {
+    let process = Arc::new(Process(Env::production(), AtomicU64::new(10)));
+    let env = Env { offload: process.clone(), ..Env::production() };
+    let builder = World::new().builder().env(env).memory_limit(100);
+    let node = builder.register(Account::default()).start().await.unwrap();
+    let active_at = async |percent| {
+        process.1.store(percent, Ordering::Relaxed);
+        wait(1_100).await;
+        active::<Account>(&node)
+    };
+    let add_to_all = async || {
+        for key in 0..400 {
+            account(&node, &key.to_string()).ask(Add { by: 1 }).await.unwrap();
+        }
+    };
+    add_to_all().await;
+    assert_eq!(active_at(79).await, 400);
+    assert_eq!(active_at(86).await, 300);
+    add_to_all().await;
+    assert_eq!(active_at(86).await, 300, "memory that is reused does not grow");
+    assert_eq!(active_at(91).await, 225);
+    assert_err!(account(&node, "0").ask(Get {}).await, AskError::NodeBusy { .. });
+    wait(3_000).await;
+    assert_eq!(total(&node, "0").await, 2, "the memory no longer grows");
+    assert_eq!(active_at(99).await, 0);
+    wait(3_000).await;
+    assert_err!(account(&node, "0").ask(Get {}).await, AskError::NodeBusy { open: 0 });
+    active_at(50).await;
+    wait(60_000).await;
+    add_to_all().await;
+    assert_eq!(active_at(50).await, 400);
+    finish(node).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn commands_that_all_time_out_make_the_node_reject_others_early() {
+    let world = World::new();
+    let node = world.start().await;
+    world.journal.hold();
+    let mut asks = Vec::new();
+    for n in 0..6_000 {
+        asks.push(spawn_ask(account(&node, &n.to_string()).ask(Add { by: 1 })));
+        wait(1).await;
+    }
+    let late = asks.pop().unwrap();
+    assert_err!(late.await.unwrap(), AskError::NodeBusy { .. });
+    world.journal.release();
+    wait(1_000).await;
+    all_succeed(
+        (0..1_000).map(|n| spawn_ask(account(&node, &n.to_string()).ask(Add { by: 1 }))).collect(),
+    )
+    .await;
+    finish(node).await;
 }

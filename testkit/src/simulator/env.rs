@@ -14,7 +14,7 @@ use std::{
 
 use duractor_journal::{
     Env, Timestamp,
-    env::{Clock, Entropy, Offload},
+    env::{Clock, Entropy, Memory, Offload},
 };
 use futures_util::future::BoxFuture;
 use tokio::{
@@ -139,8 +139,14 @@ impl SimEnv {
         self.offload.stall.latency_ms.store(latency.as_millis() as u64, Ordering::Relaxed);
     }
 
-    /// Ends a stall early, and ends a slowdown.
+    /// Makes the process report that it has used all of its memory, for some time.
+    pub fn exhaust_memory(&self, time: Duration) {
+        *self.offload.exhausted_until.lock() = Some(Instant::now() + time);
+    }
+
+    /// Ends a stall early, and ends a slowdown and a lack of memory.
     pub fn end_stall(&self) {
+        *self.offload.exhausted_until.lock() = None;
         self.slow_down(Duration::ZERO);
         self.offload.stall.set(None);
         self.offload.stall.ended.notify_waiters();
@@ -271,6 +277,7 @@ impl Entropy for SimEntropy {
 struct Inline {
     workers: Lock<Vec<AbortHandle>>,
     stall: Arc<Stall>,
+    exhausted_until: Lock<Option<Instant>>,
 }
 
 /// A pause of the workers.
@@ -317,6 +324,12 @@ impl Offload for Inline {
         let mut workers = self.workers.lock();
         workers.retain(|worker| !worker.is_finished());
         workers.push(worker);
+    }
+
+    fn memory(&self) -> Option<Memory> {
+        const LIMIT: u64 = 1 << 50;
+        let is_exhausted = self.exhausted_until.lock().is_some_and(|until| until > Instant::now());
+        Some(Memory { used: if is_exhausted { LIMIT } else { 0 }, limit: LIMIT })
     }
 }
 

@@ -132,6 +132,10 @@ impl Offload for Threads {
         };
         self.tasks.worker(name, Box::pin(poll_fn(poll)));
     }
+
+    fn memory(&self) -> Option<duractor_journal::env::Memory> {
+        self.tasks.memory()
+    }
 }
 
 #[cfg(test)]

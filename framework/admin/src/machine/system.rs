@@ -1,6 +1,8 @@
 //! The operating system's counters. Except for the open files, they exist only on Linux.
 
-use std::{fs, path::Path};
+use std::fs;
+
+use duractor_journal::env::memory::{cgroup_dirs, cgroup_limit, kibibytes};
 
 /// The ticks per second in `/proc`, which Linux keeps fixed.
 const TICKS_PER_S: f64 = 100.0;
@@ -41,9 +43,7 @@ impl System {
             };
             dirs.iter().map(read).collect::<Vec<String>>()
         };
-        let memory_limits =
-            [limits("", &["memory.max"]), limits("memory", &["memory.limit_in_bytes"])];
-        let limit = memory_limits.iter().flatten().filter_map(|it| numbers(it).next()).min();
+        let limit = cgroup_limit(&file);
         // Without a quota, the first value is `max` or -1. `cores` is a quota in whole cores.
         let quotas =
             [limits("", &["cpu.max"]), limits("cpu", &["cpu.cfs_quota_us", "cpu.cfs_period_us"])];
@@ -64,33 +64,12 @@ impl System {
     }
 }
 
-/// Returns the directories of the process's cgroup and its ancestors, whose limits all apply. In
-/// version 2, the controller is empty.
-fn cgroup_dirs(groups: &str, controller: &str) -> Vec<String> {
-    let path = groups.lines().find_map(|line| {
-        let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
-        controllers.split(',').any(|it| it == controller).then_some(path)
-    });
-    let root = if controller.is_empty() {
-        "/sys/fs/cgroup".into()
-    } else {
-        format!("/sys/fs/cgroup/{controller}")
-    };
-    let dirs = path.into_iter().flat_map(|path| Path::new(path).ancestors());
-    dirs.map(|dir| format!("{root}{}", dir.display()).trim_end_matches('/').to_owned()).collect()
-}
-
 pub(crate) fn open_files() -> Option<u64> {
     Some(fs::read_dir("/dev/fd").ok()?.count() as u64)
 }
 
 fn numbers(text: &str) -> impl Iterator<Item = u64> {
     text.split_whitespace().filter_map(|word| word.parse().ok())
-}
-
-/// Returns the size on the line that has a label, in bytes.
-fn kibibytes(text: &str, label: &str) -> Option<u64> {
-    numbers(text.lines().find_map(|line| line.strip_prefix(label))?).next()?.checked_mul(1024)
 }
 
 fn machine_ticks(stat: &str) -> Option<(u64, u64)> {

@@ -21,6 +21,7 @@ use duractor_journal::{
     Member, Transport,
     transport::{Channel, Event, Priority, ProtocolVersion, Receiver, SendError},
 };
+use tokio::runtime::Handle;
 
 use crate::{
     net::link::is_client,
@@ -47,6 +48,16 @@ struct ChannelFilter {
     /// The sessions that are up on the inner transport. Locked while the receiver is passed `Up`,
     /// `Down` and buffered frames, to preserve their order.
     sessions: RwLock<BTreeMap<Member, (u64, Admission)>>,
+}
+
+/// A receiver whose tasks run on the runtime on which it began to listen, not on that of the links.
+struct InRuntime(Option<Handle>, Arc<dyn Receiver>);
+
+impl Receiver for InRuntime {
+    fn event(&self, event: Event) {
+        let _entered = self.0.as_ref().map(Handle::enter);
+        self.1.event(event);
+    }
 }
 
 /// The admission state of a live session on one channel.
@@ -139,6 +150,7 @@ impl Transport for PeerFilter {
         }
         let gate = self.me.clone();
         let sessions = RwLock::default();
+        let receiver = Arc::new(InRuntime(Handle::try_current().ok(), receiver));
         let filter = Arc::new(ChannelFilter { channel, gate, receiver, sessions });
         lock(&self.filters).insert(channel, filter.clone());
         self.inner.listen(channel, filter);

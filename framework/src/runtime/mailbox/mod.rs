@@ -162,6 +162,8 @@ pub(crate) struct EntityRegistry {
     /// Used for lookups. Its own order is random, so it is sorted whenever it is iterated.
     pub(crate) mailboxes: DashMap<EntityId, Arc<Mailbox>>,
     pub(crate) active: AtomicUsize,
+    /// The number of entities that the node's memory budget allows.
+    pub(crate) capacity: AtomicUsize,
     pub(crate) shadows: ReplicaCache,
     pub(crate) spares: SpareActors,
     idle: Mutex<IdleTracker<Mailbox>>,
@@ -258,6 +260,7 @@ impl EntityRegistry {
             shared,
             mailboxes: DashMap::new(),
             active: AtomicUsize::new(0),
+            capacity: AtomicUsize::new(usize::MAX),
             shadows: ReplicaCache::default(),
             spares: SpareActors::default(),
             idle: Mutex::new(IdleTracker::new()),
@@ -430,8 +433,9 @@ impl Mailbox {
             shared.counters.counts().open().saturating_sub(shared.accepted_work.load(Relaxed));
         // Commands to system entities belong to commands that were already accepted, and rejecting
         // them would fail those.
-        if open >= shared.max_open && !is_reserved(self.kind.rules.entity.kind()) {
-            return Err(AskError::NodeBusy { open });
+        let is_full = shared.memory.is_full();
+        if (open >= shared.max_open || is_full) && !is_reserved(self.kind.rules.entity.kind()) {
+            return Err(AskError::NodeBusy { open: if is_full { 0 } else { open } });
         }
         Ok(())
     }

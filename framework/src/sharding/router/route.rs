@@ -28,6 +28,8 @@ pub(crate) struct Route {
     /// Whether to try the named leader even if it was tried before, because it may have just become
     /// the leader.
     follow: bool,
+    /// The share by which delays are shortened, so that callers do not retry in step.
+    jitter: f32,
 }
 
 impl Route {
@@ -51,6 +53,7 @@ impl Route {
             tried,
             named: None,
             follow: false,
+            jitter: 0.0,
         }
     }
 
@@ -112,7 +115,9 @@ impl Route {
                 self.tried.note(relay);
                 result = router.ask(relay, outgoing, true, None, self.attempt_deadline).await;
             }
-            let reply = result?;
+            // The hash takes no entropy from the environment.
+            let jitter = || f32::from(outgoing.entity.hash64() as u8) / 512.0;
+            let reply = result.inspect_err(|_| self.jitter = jitter())?;
             // The leader behind a relay is unknown, and may differ from the believed one.
             router.learn(self.shard, relay.is_none().then_some(to));
             Ok((relay.unwrap_or(to), reply))
@@ -150,7 +155,7 @@ impl Route {
     ) -> Result<std::time::Duration, AskError> {
         let (at, after) = match self.retry_state.failed(self.tried.last, error.clone()) {
             Next::Failed(error) => return Err(error),
-            Next::Again { at, after } => (at, after),
+            Next::Again { at, after } => (at, after.mul_f32(1.0 - self.jitter)),
         };
         if let Some(closed) = closed {
             return Err(self.retry_state.last(closed));

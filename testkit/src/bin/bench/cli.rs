@@ -306,6 +306,8 @@ pub(crate) enum During {
     Split,
     /// Needs the feature `backups`.
     FullBackup,
+    /// The application blocks all Tokio workers of one node for half a second.
+    Block,
 }
 
 /// Durable commands on three nodes, relative to PostgreSQL as an event store.

@@ -27,6 +27,7 @@ named_enum! {
         DatabaseCut = "database_unreachable",
         DatabaseCrash = "database_crash",
         DatabaseFailover = "database_failover",
+        Overload = "memory_exhausted",
     }
     pub(crate) fn name;
     const ALL: &[Self];

@@ -148,6 +148,11 @@ pub(super) async fn terms(cluster: &Cluster) -> Result<Vec<u64>> {
     Ok(cluster.status(1).await?.iter().map(|group| group.term).collect())
 }
 
+/// Returns the number of shards whose term has changed.
+pub(super) async fn elections_since(cluster: &Cluster, before: Vec<u64>) -> Result<usize> {
+    Ok(terms(cluster).await?.into_iter().zip(before).filter(|(a, b)| a != b).count())
+}
+
 fn name(value: impl ValueEnum) -> String {
     value.to_possible_value().map(|it| it.get_name().to_owned()).unwrap_or_default()
 }
@@ -185,8 +190,7 @@ impl Bench<'_> {
         let catch_up = stopped.elapsed();
 
         let rate = calls.count as f64 / seconds;
-        let elections =
-            terms(cluster).await?.into_iter().zip(began_in).filter(|(a, b)| a != b).count();
+        let elections = elections_since(cluster, began_in).await?;
         let row = cluster_row("commands", NODES, &self.args.groups)
             .with("features", name(self.features))
             .with("entities", load.entities)
@@ -257,6 +261,7 @@ impl Bench<'_> {
                 on(cluster, 1, Order::Split(ShardId(self.args.groups.shards - 1))).await?
             }
             Some(cli::During::FullBackup) => on(cluster, 1, Order::FullBackup).await?,
+            Some(cli::During::Block) => on(cluster, 1, Order::Block).await?,
         }
         Ok(began.elapsed())
     }

@@ -62,6 +62,8 @@ pub(super) enum Order {
     Project(bool),
     /// Add this many milliseconds to each sync.
     SlowSyncs(u64),
+    /// Block every Tokio worker for half a second.
+    Block,
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -171,6 +173,12 @@ impl Application for Service {
                 Order::Project(true) => node.node.projections().resume(NAME).await?,
                 Order::Project(false) => node.node.projections().pause(NAME).await?,
                 Order::SlowSyncs(ms) => self.sync_delay_ms.store(ms, Relaxed),
+                Order::Block => {
+                    let block =
+                        async || Env::production().offload.pause(Duration::from_millis(500));
+                    let workers = tokio::runtime::Handle::current().metrics().num_workers();
+                    (0..workers).map(|_| block()).collect::<JoinSet<()>>().join_all().await;
+                }
                 Order::EndWatches => self.watchers.end().await?,
                 Order::Split(shard) => drop(node.cluster.split(shard, "a benchmark").await?),
                 Order::FullBackup => drop(backup.as_ref().ok_or("no backups")?.create().await?),

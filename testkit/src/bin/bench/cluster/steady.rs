@@ -1,7 +1,7 @@
 //! `steady`: a default cluster under load for a long time.
 
 use super::{
-    commands::{NODES, drive, look, on, on_all, start, terms},
+    commands::{NODES, drive, elections_since, look, on, on_all, start, terms},
     service::{Arrivals, EVENT_BYTES, Load, Order, SNAPSHOTS},
     start::cluster_row,
 };
@@ -53,7 +53,7 @@ pub(crate) async fn run(run: &Run, args: &Steady) -> Result {
     tokio::try_join!(sample, at(0.4, Order::FullBackup), at(0.6, Order::Erase))?;
     on_all::<()>(&cluster, Order::Drive(None)).await?;
 
-    let elections = terms(&cluster).await?.into_iter().zip(began_in).filter(|(a, b)| a != b);
+    let elections = elections_since(&cluster, began_in).await?;
     let sixth = rates.len().div_ceil(6);
     let [first, last] = [0, rates.len() - sixth].map(|at| rates[at..][..sixth].iter().sum::<f64>());
     rates.sort_by(f64::total_cmp);
@@ -63,7 +63,7 @@ pub(crate) async fn run(run: &Run, args: &Steady) -> Result {
         .number("last_over_first", last / first)
         .number("worst_over_median", rates[0] / median)
         .with("errors", errors.len())
-        .with("elections", elections.count());
+        .with("elections", elections);
     let row = errors.pop().into_iter().fold(row, |row, error| row.with("error", error));
     run.print(row, median, probes)?;
     cluster.shutdown().await

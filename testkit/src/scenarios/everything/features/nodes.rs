@@ -76,6 +76,9 @@ fn inject(world: &Arc<World>, rng: &mut Rng) {
     let node = leader.map_or_else(|| world.any_node(rng), |process| process.node);
     let other = world.other_than(node, rng);
     let (run, away_ms) = (&world.run, downtime_ms(rng));
+    if run.injects(Fault::Overload, 0.15, rng) {
+        return world.place(node).sim().exhaust_memory(Duration::from_millis(rng.below(400)));
+    }
     let (kind, fault) = match rng.below(if other == node { 5 } else { 12 }) {
         0 | 1 => (Fault::Crash, NodeFault::Crash),
         2 => (Fault::Restart, NodeFault::Restart),
