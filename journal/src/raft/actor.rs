@@ -100,6 +100,10 @@ impl Replica {
             let seen = changes.borrow_watched().clone();
             let complete = self.is_complete();
             let ownership = self.ownership(complete);
+            if complete && !self.is_complete() {
+                // A term has begun meanwhile, and its ownership would be withdrawn at once.
+                continue;
+            }
             let overlap = self.overlap();
             match ownership {
                 Ownership::Mine { term } => self.proposals.lead(term, complete),
