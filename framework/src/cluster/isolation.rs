@@ -63,8 +63,10 @@ pub(super) fn start(env: &Env) -> Option<Handle> {
 async fn block_with_application(beat: Weak<Mutex<Instant>>, env: Env, workers: usize) {
     let is_blocked = move || beat.upgrade().is_some_and(|beat| lock(&beat).elapsed() > PATIENCE);
     loop {
+        let began = Instant::now();
         sleep(BEAT_INTERVAL).await;
-        if is_blocked() {
+        // After a pause of the whole process, the next beat is about to arrive.
+        if began.elapsed() < PATIENCE - BEAT_INTERVAL && is_blocked() {
             tracing::warn!("the application's runtime is blocked; giving up this node's shards");
             let block = |(is_blocked, env): (_, Env)| spawn(Box::pin(block_while(is_blocked, env)));
             join_all(vec![(is_blocked.clone(), env.clone()); workers].into_iter().map(block)).await;

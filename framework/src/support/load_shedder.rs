@@ -140,7 +140,9 @@ impl Queue {
         // By Little's law, this many open commands would each wait for one interval.
         let fitting = succeeded as f64 * (self.base + INTERVAL).div_duration_f64(elapsed);
         let fitting = FLOOR.max(fitting as usize);
-        let Some(limit) = self.limit.filter(|_| has_rejected) else {
+        // Only a command ends an interval, so a long one may have been idle.
+        let has_drained = elapsed >= 2 * INTERVAL && self.open < FLOOR;
+        let Some(limit) = self.limit.filter(|_| has_rejected && !has_drained) else {
             let is_overloaded = self.open > SHORT_QUEUE && (self.growing >= 2 || share >= 0.75);
             return is_overloaded.then_some(fitting);
         };

@@ -103,6 +103,7 @@ capabilities! {
     is_confirmed(shard: ShardId = SHARD, epoch: Term = Term(4)) -> bool;
     has_lease(shard: ShardId = SHARD) -> bool;
     overlap(shard: ShardId = SHARD) -> Duration;
+    grace(shard: ShardId = SHARD, epoch: Term = Term(4)) -> Duration;
     enable_early_elections();
     has_replica(shard: ShardId = SHARD) -> bool;
     monotonic_read(entity: &EntityId = &entity()) -> Pending<()>;
