@@ -102,6 +102,11 @@ fn ask_at_owner_and_remote_node() {
 }
 
 #[test]
+fn files() {
+    bench("files --files 1 --entities 20", 1, "new_per_s cold_per_s kept");
+}
+
+#[test]
 fn recover() {
     bench("recover --entities 50 --events 4", 2, "entities_per_s events_per_s start_ms");
 }

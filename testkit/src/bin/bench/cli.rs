@@ -50,6 +50,7 @@ pub(crate) enum Benchmark {
     Ask(Ask),
     Replay(Replay),
     Recover(Recover),
+    Files(Files),
     Spawn(Spawn),
     Backlog(Backlog),
     Steps(Steps),
@@ -441,6 +442,20 @@ pub(crate) struct Recover {
     /// Number of concurrent callers.
     #[arg(long, default_value_t = 256, value_parser = count)]
     pub callers: usize,
+}
+
+/// Many sealed files: writes per second to new entities, and to stored ones that are not in memory.
+///
+/// A terabyte has about 4,000 files, which this imitates with small ones that are not merged. `kept`
+/// is the rate of new entities, relative to that with the first number of files.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Files {
+    /// Numbers of sealed files. Each takes an open file.
+    #[arg(long, value_delimiter = ',', default_value = "40,4000", value_parser = count)]
+    pub files: Vec<usize>,
+    /// Number of new entities.
+    #[arg(long, default_value_t = 100_000, value_parser = count)]
+    pub entities: usize,
 }
 
 /// Idle entities: activation rate and memory per entity.

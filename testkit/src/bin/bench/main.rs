@@ -15,7 +15,7 @@
 //! | `load` | opening and filling a log |
 //! | `entity` | the entity used by the benchmarks, and a node that hosts it |
 //! | `in_process` | nodes and clusters in this process |
-//! | `append`, `ask`, `replay`, `recover`, `spawn`, `backlog`, `steps`, `open`, `soak`, `admin`, `backup`, `standby`, `project/` | one benchmark each |
+//! | `append`, `ask`, `replay`, `recover`, `files`, `spawn`, `backlog`, `steps`, `open`, `soak`, `admin`, `backup`, `standby`, `project/` | one benchmark each |
 //! | `cluster/` | benchmarks on clusters of real processes |
 //! | `all` | runs every benchmark in sequence |
 //! | `draw`, `chart` | charts of the results |
@@ -31,6 +31,7 @@ mod cli;
 mod cluster;
 mod draw;
 mod entity;
+mod files;
 mod in_process;
 mod latency;
 mod load;
@@ -105,6 +106,7 @@ pub(crate) async fn perform(run: &Run, benchmark: &Benchmark) -> Result<(), Fail
         Benchmark::Ask(args) => ask::run(run, args).await,
         Benchmark::Replay(args) if args.cluster.nodes > 1 => cluster::replay::run(run, args).await,
         Benchmark::Replay(args) => replay::run(run, args).await,
+        Benchmark::Files(args) => files::run(run, args).await,
         Benchmark::Recover(args) => recover::run(run, args).await,
         Benchmark::Spawn(args) => spawn::run(run, args).await,
         Benchmark::Backlog(args) => backlog::run(run, args).await,
