@@ -212,12 +212,16 @@ impl Cluster {
                 return Err(ClusterError::NoWitnessStore);
             }
             parts.load_keys().await?;
-            let opened = if parts.config.journal.url.is_empty() {
-                parts.open(parts.establish(new, restorer.as_deref()).await?).await?
-            } else {
-                parts.open_shared(restorer.as_deref()).await?
+            let connect = parts.connect.clone();
+            let open = async {
+                let opened = if parts.config.journal.url.is_empty() {
+                    parts.open(parts.establish(new, restorer.as_deref()).await?).await?
+                } else {
+                    parts.open_shared(restorer.as_deref()).await?
+                };
+                Self::run(parts, opened).await
             };
-            let cluster = Self::run(parts, opened).await?;
+            let cluster = or_clean_up(open, async move { connect.disconnect().await }).await?;
             let founded = cluster.or_shut_down(founding::wait(&cluster.shared)).await;
             if founded.is_err() {
                 cluster.shutdown().await;

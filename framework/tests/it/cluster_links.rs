@@ -248,3 +248,18 @@ fn journal_outlasts_a_blocked_application_only_for_a_while() {
     drop(unblock);
     application.block_on(cluster.shutdown());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn start_that_is_dropped_releases_its_port() {
+    let (home, ca) = home_with_ca();
+    let address = free_addresses(1).unwrap()[0];
+    for ms in 0..12 {
+        let mut config = config(&home.path().join(ms.to_string()), &ca, 1, &[]);
+        config.net.listen = address.to_string();
+        let start = Cluster::bootstrap(config, Env::production());
+        if let Ok(Ok(cluster)) = tokio::time::timeout(millis(4 * ms), start).await {
+            cluster.shutdown().await;
+        }
+        until("the port to be free", &[], || std::net::TcpListener::bind(address).is_ok()).await;
+    }
+}
