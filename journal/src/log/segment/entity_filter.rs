@@ -1,8 +1,8 @@
 //! A Bloom filter in memory over the entities of many sealed files, so that the lookup of a new
 //! entity reads none of them.
 //!
-//! An entity sets one bit in each word of one cache line. With 12 bits per entity, about 1 lookup in
-//! 250 is a false positive, and falls back to the files' own filters.
+//! An entity sets one bit in each word of one cache line. A false positive falls back to the
+//! files' own filters, which can take thousands of reads, so each entity gets at least 24 bits.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -17,8 +17,8 @@ use crate::{error::JournalError, log::format::bloom::page_of};
 type Block = [AtomicU64; 8];
 
 /// The number of entities for which a block is sized.
-const PER_BLOCK: u64 = 42;
-/// The most blocks, which take 256 MiB. Beyond 176 million entities, false positives increase.
+const PER_BLOCK: u64 = 21;
+/// The most blocks, which take 256 MiB. Beyond 88 million entities, false positives increase.
 const MAX_BLOCKS: u64 = 4 << 20;
 
 /// The filter. A reader may rely on a file's entities once it has a file set that says so, whose
