@@ -63,6 +63,10 @@ impl Config {
                 format!("only one source of keys may be set; {first} is ({})", origin(first));
             reject(second, "<set>".into(), what);
         }
+        if (1..64 << 20).contains(&self.runtime.memory_bytes) {
+            let what = "a node needs at least 64 MiB; give a unit, as in 512MiB";
+            reject("runtime.memory_bytes", self.runtime.memory_bytes.to_string(), what.into());
+        }
         if !self.tier.url.is_empty() {
             let least = self.log_config().segment_space();
             if self.tier.local_bytes < least {

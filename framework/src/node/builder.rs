@@ -139,8 +139,9 @@ impl NodeBuilder {
         self
     }
 
-    /// Applies a configuration's `encryption`, `erasure`, `log`, `runtime`, `scrub`, `site` and `tenants` settings
-    /// to a standalone node. A cluster node takes them from its cluster's configuration.
+    /// Applies a configuration's `encryption`, `erasure`, `log`, `runtime`, `scrub`, `site` and
+    /// `tenants` settings to a standalone node. A cluster node takes them from its cluster's
+    /// configuration.
     pub fn storage(mut self, config: &Config) -> Self {
         self.storage.configure(config);
         self.tenants.get_or_insert_with(|| config.tenants.clone());
@@ -249,7 +250,7 @@ impl NodeBuilder {
     /// `runtime.memory_bytes`, and 0 is the limit of its container or machine. Works only on Linux.
     ///
     /// While the memory grows above 80% of the limit, the node passivates idle entities early. While
-    /// it grows above 90%, and always above 97%, the node rejects callers' commands with
+    /// it grows above 90%, the node rejects callers' commands with
     /// [`AskError::NodeBusy`](crate::AskError::NodeBusy).
     pub fn memory_limit(self, bytes: u64) -> Self {
         Self { memory_limit: Some(bytes), ..self }

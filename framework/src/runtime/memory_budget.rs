@@ -16,21 +16,24 @@ use crate::support::locks::lock;
 const SAMPLE_INTERVAL_MS: u64 = 50;
 /// How long after the last growth the number of entities may rise again, and commands are accepted.
 const CALM_MS: u64 = 2_000;
-/// The share of the limit in percent above which growth passivates entities.
-const SHRINK_ABOVE: u64 = 80;
+/// The share of the limit, in thousandths, above which growth passivates entities.
+const SHRINK_ABOVE: u64 = 800;
 /// The share below which their number may rise again.
-const GROW_BELOW: u64 = 85;
+const GROW_BELOW: u64 = 850;
 /// The share above which growth rejects commands.
-const REJECT_ABOVE: u64 = 90;
-/// The share above which commands are rejected in any case.
-const EXHAUSTED: u64 = 97;
-/// The number of entities that a kind may keep until the memory is exhausted.
+const REJECT_ABOVE: u64 = 900;
+/// The share above which any growth passivates all entities, and doubles the time of rejections.
+const EXHAUSTED: u64 = 970;
+/// The rise in the share that counts as growth below that.
+const STEP: u64 = 10;
+/// The number of entities that a kind may keep while commands are accepted.
 const FEW: usize = 64;
 
 /// A change to the number of entities that each kind may have in memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Resize {
     Grow,
+    Keep,
     Shrink,
     Empty,
 }
@@ -40,6 +43,7 @@ impl Resize {
     pub(crate) fn apply(self, capacity: usize, active: usize) -> usize {
         match self {
             Self::Grow => capacity.saturating_add(capacity / 64 + FEW / 8),
+            Self::Keep => FEW.max(capacity),
             Self::Shrink => FEW.max(capacity.min(active) / 4 * 3),
             Self::Empty => 0,
         }
@@ -52,8 +56,15 @@ pub(crate) struct MemoryBudget {
     limit: AtomicU64,
     next_sample_ms: AtomicU64,
     is_full: AtomicBool,
-    /// The share and the time of the last growth, while the memory is short.
-    growth: Mutex<Option<(u64, u64)>>,
+    /// Set while the memory is short.
+    growth: Mutex<Option<Growth>>,
+}
+
+/// The last growth of the memory.
+struct Growth {
+    share: u64,
+    at_ms: u64,
+    calm_ms: u64,
 }
 
 impl MemoryBudget {
@@ -72,27 +83,37 @@ impl MemoryBudget {
         self.next_sample_ms.fetch_update(Relaxed, Relaxed, is_due).ok()?;
         let Memory { used, limit } = process.memory()?;
         let limit = Some(self.limit.load(Relaxed)).filter(|it| *it > 0).unwrap_or(limit);
-        let share = used.saturating_mul(100) / limit.max(1);
+        let share = used.saturating_mul(1000) / limit.max(1);
+        let is_exhausted = share >= EXHAUSTED;
 
         let mut growth = lock(&self.growth);
-        let has_grown = share >= SHRINK_ABOVE && growth.is_none_or(|(before, _)| share > before);
-        if has_grown && growth.replace((share, now)).is_none() {
+        growth.take_if(|_| share < SHRINK_ABOVE - 10 * STEP);
+        if growth.is_none() && share >= SHRINK_ABOVE {
             tracing::warn!(used, limit, "memory is short; passivating entities early");
+            *growth = Some(Growth { share: 0, at_ms: now, calm_ms: CALM_MS });
         }
+        let Some(last) = &mut *growth else {
+            self.is_full.store(false, Relaxed);
+            return Some(Resize::Grow);
+        };
+        let step = if is_exhausted { 1 } else { STEP };
+        let has_grown = share >= SHRINK_ABOVE.max(last.share + step);
         // Memory that was returned can grow again.
-        *growth = growth.filter(|_| share >= SHRINK_ABOVE - 10);
-        if let Some((before, _)) = &mut *growth {
-            *before = (*before).min(share + 2);
+        last.share = if has_grown { share } else { last.share.min(share + 2 * STEP) };
+        if has_grown {
+            let factor = if self.is_full() { 1 } else { 2 };
+            last.calm_ms = if is_exhausted { last.calm_ms.saturating_mul(factor) } else { CALM_MS };
+            last.at_ms = now;
         }
-        let is_calm = growth.is_none_or(|(_, at)| now.saturating_sub(at) >= CALM_MS);
-        let is_full = share >= EXHAUSTED || (share >= REJECT_ABOVE && !is_calm);
+        let is_calm = now.saturating_sub(last.at_ms) >= last.calm_ms;
+        let is_full = share >= REJECT_ABOVE && !is_calm;
         if !self.is_full.swap(is_full, Relaxed) && is_full {
             tracing::warn!(used, limit, "memory is nearly exhausted; rejecting commands");
         }
-        match share {
-            EXHAUSTED.. => Some(Resize::Empty),
-            _ if has_grown => Some(Resize::Shrink),
-            _ => (is_calm && share < GROW_BELOW).then_some(Resize::Grow),
+        match (has_grown, is_calm) {
+            (true, _) => Some(if is_exhausted { Resize::Empty } else { Resize::Shrink }),
+            (_, true) => Some(if share < GROW_BELOW { Resize::Grow } else { Resize::Keep }),
+            _ => None,
         }
     }
 }

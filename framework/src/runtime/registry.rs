@@ -97,6 +97,7 @@ impl EntityRegistry {
     pub(crate) fn activated(&self, mailbox: &Arc<Mailbox>, now: u64) {
         mailbox.usage.touch(now);
         self.idle().insert(now, mailbox.clone());
+        self.shared.check_memory();
         if self.excess() > 0 {
             self.evict_one(now);
         }

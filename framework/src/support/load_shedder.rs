@@ -6,7 +6,7 @@
 //! for their replies do not make the queue grow, so they are only delayed.
 //!
 //! From then on, only as many commands may be open as keep the queue one interval long. The limit
-//! ends after an interval in which it has rejected nothing.
+//! ends once it has rejected nothing for some seconds.
 
 use std::{
     sync::{Arc, Mutex},
@@ -19,6 +19,9 @@ use tokio::time::Instant;
 use super::locks::lock;
 
 const INTERVAL: Duration = Duration::from_millis(250);
+/// The number of intervals without a rejection after which a limit ends. Callers on a busy runtime
+/// arrive in waves.
+const QUIET_INTERVALS: u32 = 20;
 /// The lowest limit.
 const FLOOR: usize = 64;
 /// A queue of up to this many commands is never an overload.
@@ -52,8 +55,10 @@ struct Queue {
     limit: Option<usize>,
     /// The latency without a queue.
     base: Duration,
-    /// The number of consecutive intervals in which a long queue has grown.
+    /// The number of intervals in a row in which commands ended and a long queue grew.
     growing: u32,
+    /// The number of intervals since the last rejection.
+    quiet: u32,
     interval: Interval,
 }
 
@@ -135,17 +140,24 @@ impl Queue {
             self.base = latency;
         }
         let share = fastest.map_or(0.0, |(latency, timeout)| latency.div_duration_f64(timeout));
-        let is_growing = share >= 0.1 && self.open > before + before / 16;
-        self.growing = if is_growing { self.growing + 1 } else { 0 };
+        if fastest.is_some() {
+            let is_growing = share >= 0.1 && self.open > before + before / 16;
+            self.growing = if is_growing { self.growing + 1 } else { 0 };
+        }
+        self.quiet = if has_rejected || self.limit.is_none() { 0 } else { self.quiet + 1 };
         // By Little's law, this many open commands would each wait for one interval.
         let fitting = succeeded as f64 * (self.base + INTERVAL).div_duration_f64(elapsed);
         let fitting = FLOOR.max(fitting as usize);
         // Only a command ends an interval, so a long one may have been idle.
         let has_drained = elapsed >= 2 * INTERVAL && self.open < FLOOR;
-        let Some(limit) = self.limit.filter(|_| has_rejected && !has_drained) else {
+        let Some(limit) = self.limit.filter(|_| self.quiet < QUIET_INTERVALS && !has_drained)
+        else {
             let is_overloaded = self.open > SHORT_QUEUE && (self.growing >= 2 || share >= 0.75);
             return is_overloaded.then_some(fitting);
         };
+        if !has_rejected {
+            return Some(fitting.max(limit));
+        }
         let has_no_queue = fastest.is_some_and(|(it, _)| it < self.base + INTERVAL / 25);
         Some(fitting.max(if has_no_queue { 2 * limit.max(self.open) } else { limit * 3 / 4 }))
     }

@@ -82,6 +82,7 @@ fn rejections_name_the_cause_the_unit_and_the_origin() {
             "10000 milliseconds; this is 60000 milliseconds, which is too",
         ),
         ("timing.heartbeat_ms", "64MB", "milliseconds; write a number, or a duration"),
+        ("runtime.memory_bytes", "512", "at least 64 MiB"),
         ("recovery.wait_ms", "500us", "not a whole number of milliseconds"),
         ("recovery.wait_ms", "1.5", "a fraction needs a unit"),
         ("recovery.wait_ms", "1,5s", "thousands separators"),

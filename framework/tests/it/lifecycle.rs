@@ -781,8 +781,11 @@ async fn growing_memory_passivates_entities_and_then_rejects_commands() {
     wait(3_000).await;
     assert_eq!(total(&node, "0").await, 2, "the memory no longer grows");
     assert_eq!(active_at(99).await, 0);
-    wait(3_000).await;
+    wait(2_000).await;
     assert_err!(account(&node, "0").ask(Get {}).await, AskError::NodeBusy { open: 0 });
+    wait(3_000).await;
+    add_to_all().await;
+    assert_eq!(active_at(99).await, 64, "an allocator may keep the memory that was freed");
     active_at(50).await;
     wait(60_000).await;
     add_to_all().await;

@@ -397,7 +397,10 @@ fn admit(shared: &NodeContext, parts: &[Part]) -> Result<(), TransactionError> {
         let is_of_tenant = |other: &&Part| other.entity.tenant() == part.entity.tenant();
         if !parts[..at].iter().any(|other| is_of_tenant(&other)) {
             let commands = parts.iter().filter(is_of_tenant).count() as u32;
-            shared.admit_caller(&part.entity, commands).map_err(|error| failed(part, error))?;
+            // The coordinator would accept the transaction however short memory is.
+            let admitted =
+                shared.admit_memory().and_then(|()| shared.admit_caller(&part.entity, commands));
+            admitted.map_err(|error| failed(part, error))?;
         }
     }
     Ok(())
