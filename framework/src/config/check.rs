@@ -64,7 +64,7 @@ impl Config {
             reject(second, "<set>".into(), what);
         }
         if (1..64 << 20).contains(&self.runtime.memory_bytes) {
-            let what = "a node needs at least 64 MiB; give a unit, as in 512MiB";
+            let what = "expected 0 or at least 64 MiB; add a unit, as in 512MiB";
             reject("runtime.memory_bytes", self.runtime.memory_bytes.to_string(), what.into());
         }
         if !self.tier.url.is_empty() {
