@@ -33,9 +33,12 @@ pub struct TierConfig {
     pub after_ms: u64,
     /// The memory for objects that were read. Defaults to 256 MiB.
     pub cache_bytes: u64,
-    /// How long the objects of a replaced file are kept for an old snapshot or a clone of the
-    /// volume. Defaults to 7 days. An erasure or a new encryption key ends that early.
+    /// How long the objects of a replaced file are kept for an old snapshot of the volume.
+    /// Defaults to 7 days. An erasure or a new encryption key ends that early.
     pub keep_ms: u64,
+    /// Whether a directory counts as a copy unless its [volume](crate::disk::Disk::volume) is known
+    /// to be the same. Defaults to `true`. Otherwise a clone can remove its original's events.
+    pub detect_clones: bool,
 }
 
 impl Default for TierConfig {
@@ -46,6 +49,7 @@ impl Default for TierConfig {
             after_ms: 0,
             cache_bytes: 256 << 20,
             keep_ms: 7 * 86_400_000,
+            detect_clones: true,
         }
     }
 }

@@ -336,6 +336,7 @@ pub const KEYS: &[Key] = &[
         Number(0, 3_153_600_000_000),
         "How long replaced objects are kept for old snapshots of the volume",
     ),
+    key("tier.detect_clones", "true", Switch, "Whether a cloned volume counts as a copy"),
     key("backup.url", "", Path, "Where backups are written; enables continuous backup"),
     key("backup.interval_ms", "1000", Number(50, 3_600_000), "Time between two restore points"),
     key(

@@ -15,8 +15,10 @@ section_with_defaults! {
         pub after_ms: u64,
         /// The memory for events that were read from the store.
         pub cache_bytes: u64 = TierConfig::default().cache_bytes,
-        /// How long replaced objects are kept for an old snapshot or a clone of the volume.
+        /// How long replaced objects are kept for an old snapshot of the volume.
         pub keep_ms: u64 = TierConfig::default().keep_ms,
+        /// Whether a directory counts as a copy unless its volume is known to be the same.
+        pub detect_clones: bool = TierConfig::default().detect_clones,
     }
 }
 
@@ -27,5 +29,6 @@ impl TierSection {
         tier.after_ms = self.after_ms;
         tier.cache_bytes = self.cache_bytes;
         tier.keep_ms = self.keep_ms;
+        tier.detect_clones = self.detect_clones;
     }
 }

@@ -16,6 +16,7 @@
 pub mod crash;
 mod read_only;
 mod std_disk;
+mod volume;
 
 use std::{io, path::Path, sync::Arc};
 
@@ -72,10 +73,18 @@ pub trait Disk: Send + Sync + 'static {
 
     /// Returns a number that differs between a directory and a copy of it, and that stays the same
     /// across restarts. Tiered history uses it to keep a copy from removing its original's objects.
-    /// Defaults to a constant, with which a copy passes for its original.
+    /// Defaults to a constant.
     fn identity(&self, dir: &Path) -> io::Result<u64> {
         let _ = dir;
         Ok(0)
+    }
+
+    /// Like [`identity`](Self::identity), for the directory's volume and a clone of that. If in
+    /// doubt, it must return a new number. Defaults to an error, with which tiered history treats
+    /// every start as that of a copy.
+    fn volume(&self, dir: &Path) -> io::Result<u64> {
+        let _ = dir;
+        Err(io::ErrorKind::Unsupported.into())
     }
 }
 

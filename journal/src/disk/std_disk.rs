@@ -86,6 +86,10 @@ impl Disk for StdDisk {
         Ok(xxh3_64(&bytes))
     }
 
+    fn volume(&self, dir: &Path) -> io::Result<u64> {
+        super::volume::of(dir)
+    }
+
     fn allow_open_files(&self) {
         use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
         /// A lower limit triggers a warning. A 1 TB log has about this many files.

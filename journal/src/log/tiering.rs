@@ -146,9 +146,9 @@ impl LogTier {
         let unowned = claims.link.store.get()?.unowned();
         let what = match swept {
             Some(Swept::Held(count)) => format!(
-                "{count} objects that this node no longer needs are kept for another data \
-                 directory, which can be a copy of this one, its original, or this one before a \
-                 move, an upgrade or the removal of tier.url"
+                "{count} objects that this node no longer needs are kept, because another data \
+                 directory may need them; this happens after a copy, a move, an upgrade, the \
+                 removal of tier.url, or a reboot with a disk that has no world-wide id"
             ),
             _ if unowned.is_empty() || planted!(UnownedIgnored) => return None,
             _ => format!(

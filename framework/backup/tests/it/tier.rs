@@ -358,7 +358,7 @@ async fn copy_leaves_the_objects_of_a_stopped_original() {
             let copy = start(&site, "copy", &config(url)).await;
             tokio::time::sleep(GRACE).await;
             let error = erase(&copy, key).await.unwrap_err().to_string();
-            assert!(error.contains("its original") && error.contains("tier clean"), "{error}");
+            assert!(error.contains("after a copy") && error.contains("tier clean"), "{error}");
             tokio::time::sleep(10 * GRACE).await;
             copy.shutdown().await;
         }

@@ -139,6 +139,14 @@ impl SimDisk {
         copy
     }
 
+    /// Returns a clone of the volume, whose directories keep their identity.
+    #[cfg(feature = "tools")]
+    pub(crate) fn clone_volume(&self) -> Arc<Self> {
+        let copy = self.fork(0);
+        copy.state().volume += 1;
+        copy
+    }
+
     // ----- crashes and kills
 
     /// Simulates a power loss and restart. Unsynced changes survive according to [`Keep::Random`].
@@ -365,6 +373,10 @@ impl Disk for SimDisk {
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
         self.now().lock(path)
+    }
+
+    fn volume(&self, dir: &Path) -> io::Result<u64> {
+        self.now().volume(dir)
     }
 
     fn identity(&self, dir: &Path) -> io::Result<u64> {

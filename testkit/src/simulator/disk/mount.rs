@@ -65,6 +65,10 @@ impl Disk for Mount {
         Ok(Box::new(SimLock { shared, boot: self.boot, path: path.to_owned() }))
     }
 
+    fn volume(&self, _: &Path) -> io::Result<u64> {
+        Ok(self.shared.lock().volume)
+    }
+
     fn identity(&self, _: &Path) -> io::Result<u64> {
         Ok(self.shared.lock().identity)
     }

@@ -46,6 +46,8 @@ pub(super) struct State {
     pub(super) rng: Rng,
     /// The identity of all directories. A fork keeps it, as a snapshot of a volume does.
     pub(super) identity: u64,
+    /// The identity of the volume. A fork keeps it, as a volume that is rolled back does.
+    pub(super) volume: u64,
     trace: u64,
 }
 
@@ -63,6 +65,7 @@ impl State {
             down: false,
             rng: Rng::new(seed),
             identity: seed,
+            volume: 0,
             trace: 0,
         }
     }

@@ -6,8 +6,8 @@
 //! only the claims that were published from the directory in which it runs. The original's last
 //! claim thus protects its objects from a copy, even while the original is stopped.
 //!
-//! A cloned volume passes for its original, and so does an old snapshot of the volume. For those,
-//! the objects of a replaced file are kept for `tier.keep_ms`.
+//! A volume that is rolled back in place has an earlier claim. For that case, the objects of a
+//! replaced file are kept for `tier.keep_ms`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -93,7 +93,8 @@ impl Claims {
             }
             Record::default()
         });
-        let directory = env.disk.identity(dir).ok();
+        let volume = if config.detect_clones { env.disk.volume(dir) } else { Ok(0) };
+        let directory = volume.and_then(|volume| Ok(volume ^ env.disk.identity(dir)?)).ok();
         let is_same = directory.is_some() && record.directory == directory;
         // A missing URL may be a mistake, so the last claim keeps the objects then too.
         if (!is_same || config.url.is_empty()) && !planted!(CopyOwnsObjects) {

@@ -19,7 +19,8 @@ const VERSION: u8 = 2;
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Record {
     pub url: String,
-    /// The [identity](Disk::identity) of the directory in which it was written. Version 1 has none.
+    /// The [identity](Disk::identity) of the directory in which it was written, combined with that
+    /// of its [volume](Disk::volume). Version 1 has none.
     pub directory: Option<u64>,
     /// Each process that ran in that directory, with the number of its newest claim.
     pub claims: Vec<(u64, u64)>,

@@ -29,6 +29,7 @@ impl Disk for Slow<Arc<dyn Disk>> {
         fn lock(path: &Path) -> io::Result<Box<dyn DiskLock>>;
         fn check_space(dir: &Path, bytes: u64) -> io::Result<()>;
         fn allow_open_files();
+        fn volume(dir: &Path) -> io::Result<u64>;
         fn identity(dir: &Path) -> io::Result<u64>;
     }
 

@@ -72,10 +72,9 @@ impl Tier {
             world.halt();
         }
         let disk = world.place(FIRST).sim().disk().clone();
-        // An erasure in a clone of a stopped node's volume is not covered.
-        let is_clone = rng.chance(0.5) && !(is_stopped && has_url);
+        let is_clone = rng.chance(0.5);
         let copy = swarm.add_world(layout, &mut rng);
-        let copied = if is_clone { disk.fork(0) } else { disk.copy_files() };
+        let copied = if is_clone { disk.clone_volume() } else { disk.copy_files() };
         copy.place(FIRST).put_back(&copied);
         copy.resume().await?;
         if has_url {
