@@ -68,6 +68,7 @@ impl ClusterComponents {
         }
         identity.stage = Stage::Forcing;
         identity.peers.clear();
+        identity.is_alone = false;
         tracing::warn!(%me, "forcing a new cluster from this node alone; data that only other \
                              nodes had is lost, and those nodes must never return");
         self.audit(&format!(

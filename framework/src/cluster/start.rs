@@ -205,7 +205,7 @@ impl ClusterComponents {
             return self.rejoin(&identity, format!("node {by} has seen a later state")).await;
         }
         let own = identity.clone();
-        let claim = self.blocking(move |disk, dir| Ok(Claim::read(disk, dir, &own))).await?;
+        let claim = self.blocking(move |disk, dir| Claim::read(disk, dir, &own)).await?;
         if witness::is_outdated(self.config.witness.store(), &identity, claim).await? {
             let cause = "the witness shows that the data directory is an old copy";
             tracing::error!(cause, "this node is asking to rejoin with an empty disk");
@@ -249,7 +249,7 @@ impl ClusterComponents {
     ) -> Result<Opened, ClusterError> {
         let transport = self.connect.connect(identity.member()).await?;
         let gate = PeerFilter::new(transport);
-        match self.open_groups(&identity, claim, gate.clone()).await {
+        match self.open_groups(&identity, gate.clone()).await {
             Ok(groups) => {
                 Ok(Opened { identity, address: self.address(), gate, groups, storage: None, claim })
             }
@@ -264,7 +264,6 @@ impl ClusterComponents {
     async fn open_groups(
         &self,
         identity: &Identity,
-        claim: Option<Claim>,
         transport: Arc<dyn Transport>,
     ) -> Result<Arc<dyn Groups>, ClusterError> {
         let log = self.log_config(identity).await?;
@@ -274,11 +273,6 @@ impl ClusterComponents {
         let wait_ms = self.config.recovery.wait_ms;
         replication.recovery_wait = (wait_ms > 0).then(|| Duration::from_millis(wait_ms));
         let groups = self.open.open(log, self.env.clone(), replication).await?;
-        let store = self.config.witness.store();
-        if let Err(error) = witness::expect_no_rival(store, identity, claim, &*groups).await {
-            groups.shutdown().await;
-            return Err(error);
-        }
         // Record the log id before any peer is admitted. From then on the node can make promises
         // that it must not forget.
         if !is_known

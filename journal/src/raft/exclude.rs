@@ -31,7 +31,7 @@ pub(super) fn needs_only(members: &RaftMembership, me: Member, peer: Member) -> 
 }
 
 /// Returns the applied membership, followed by those in the later entries.
-pub(super) async fn memberships(log: &GroupLog) -> Result<Vec<RaftMembership>, String> {
+async fn memberships(log: &GroupLog) -> Result<Vec<RaftMembership>, String> {
     let malformed = "the log contains a malformed membership";
     let state = log.state();
     let mut all = vec![stored_membership(&state.membership).ok_or(malformed)?.membership().clone()];

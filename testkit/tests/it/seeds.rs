@@ -37,8 +37,7 @@ macro_rules! scenarios {
                 #[test]
                 #[ignore = "slow; .ci/full runs it"]
                 fn invariants_hold_from_the_offset() {
-                    let first = env::var("SIM_SEED_OFFSET").map_or(0, |it| it.parse().unwrap());
-                    run_clean($what, first..first + $more);
+                    run_clean($what, from_the_offset($more));
                 }
 
                 #[test]
@@ -74,6 +73,37 @@ scenarios! {
     projections: What::Projections, 1, 4;
     sites: What::Sites, 1, 1;
     everything: What::Everything, 2, 4;
+}
+
+/// Mistakes that few random plans include, although their timing and variants matter.
+mod slow {
+    use super::*;
+
+    fn run_plan_of(bug: &str) {
+        let what = What::Everything;
+        let bug = what.bugs().into_iter().find(|it| it.name == bug).unwrap();
+        for seed in from_the_offset(16) {
+            let report = unplanted(|| what.run(seed, Some(&bug), false)).unwrap();
+            assert_eq!(report.violation, None, "seed {seed}");
+        }
+    }
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn witness_that_goes_back_lets_one_node_continue() {
+        run_plan_of("old-record-accepted");
+    }
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn copies_and_clones_leave_their_original_intact() {
+        run_plan_of("copy-owns-objects");
+    }
+}
+
+fn from_the_offset(seeds: u64) -> Range<u64> {
+    let first = env::var("SIM_SEED_OFFSET").map_or(0, |it| it.parse().unwrap());
+    first..first + seeds
 }
 
 /// Runs seeds without a bug, asserts that none has a violation, and returns their sum.

@@ -29,7 +29,7 @@ use crate::{
     cluster::{
         data_dir::{counters::PeerCounters, identity::Identity},
         model::{
-            error::RejectReason,
+            error::{ClusterError, RejectReason},
             event::{LEVEL, SPLIT_LEVEL},
             lineage::is_of_later_lineage,
             load::{Load, ShardLoad},
@@ -265,8 +265,19 @@ impl ClusterContext {
         lock(&self.identity).clone()
     }
 
-    pub(crate) fn set_identity(&self, identity: Identity) {
-        *lock(&self.identity) = identity;
+    /// Changes the identity durably.
+    pub(crate) async fn change_identity(
+        &self,
+        change: impl FnOnce(&mut Identity),
+    ) -> Result<(), ClusterError> {
+        let _turn = self.copy_check.saving.lock().await;
+        let mut identity = self.identity();
+        change(&mut identity);
+        let (disk, dir) = (self.env.disk.clone(), self.config.node.data_dir.clone());
+        let job = move || identity.write(&*disk, &dir).map(|()| identity);
+        let written = self.env.offload(job).await.unwrap_or(Err(ClusterError::Closed))?;
+        *lock(&self.identity) = written;
+        Ok(())
     }
 
     /// Returns this node's copy of the cluster state.

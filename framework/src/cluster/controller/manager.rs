@@ -34,7 +34,7 @@ use super::{
 };
 use crate::{
     cluster::{
-        data_dir::identity::{Identity, Stage},
+        data_dir::identity::Stage,
         model::{
             error::{ClusterError, list},
             event::ClusterEvent,
@@ -259,24 +259,13 @@ impl ManagerState {
         let present = self.decider.records.state.present();
         let peers: Vec<_> =
             present.into_iter().filter(|(member, _)| *member != shared.me).collect();
-        let mut identity = shared.identity();
         if self.decider.records.state.revision == 0
-            || identity.peers == peers
+            || shared.identity().peers == peers
             || shared.storage.is_some()
         {
             return Ok(());
         }
-        identity.peers = peers;
-        self.write_identity(identity).await
-    }
-
-    async fn write_identity(&self, identity: Identity) -> Result<(), ClusterError> {
-        let (disk, dir) = (self.shared.env.disk.clone(), self.shared.config.node.data_dir.clone());
-        let written = identity.clone();
-        let job = move || written.write(&*disk, &dir);
-        self.shared.env.offload(job).await.unwrap_or(Err(ClusterError::Closed))?;
-        self.shared.set_identity(identity);
-        Ok(())
+        shared.change_identity(|it| it.peers = peers).await
     }
 
     /// Reports the groups that this node leads, and its address, to the leader of shard 0.
@@ -432,14 +421,13 @@ impl ManagerState {
     /// Completes an unfinished bootstrap or forced recovery.
     async fn finish_forming(&mut self) -> Result<(), ClusterError> {
         let shared = self.shared.clone();
-        let mut identity = shared.identity();
+        let identity = shared.identity();
         if identity.stage == Stage::Member {
             return Ok(());
         }
         let is_founding = identity.stage == Stage::Founding;
         if is_founding && founding::is_complete(&shared) {
-            identity.stage = Stage::Member;
-            return self.write_identity(identity).await;
+            return shared.change_identity(|it| it.stage = Stage::Member).await;
         }
         for shard in (0..shared.groups.shards()).map(ShardId) {
             if shared.groups.group(shard).role == Role::Outside {
@@ -489,7 +477,6 @@ impl ManagerState {
         if is_founding && !founding::complete(&shared, &mut self.decider.records).await? {
             return Ok(());
         }
-        identity.stage = Stage::Member;
-        self.write_identity(identity).await
+        shared.change_identity(|it| it.stage = Stage::Member).await
     }
 }

@@ -10,6 +10,7 @@ use super::{
     files::{if_found, read_file},
     identity::{Identity, parse_format, write_atomically},
 };
+use crate::cluster::model::error::ClusterError;
 
 const FILE: &str = "WITNESS";
 /// The only format so far.
@@ -44,9 +45,12 @@ impl Claim {
     }
 
     /// Reads the claim in a data directory. One from before a forced cluster is ignored, and so is
-    /// a damaged one. A node that was alone then starts only if the witness can be read, and does
-    /// not name its peer.
-    pub(crate) fn read(disk: &dyn Disk, dir: &Path, identity: &Identity) -> Option<Self> {
+    /// a damaged one, unless the identity says that the node is alone.
+    pub(crate) fn read(
+        disk: &dyn Disk,
+        dir: &Path,
+        identity: &Identity,
+    ) -> Result<Option<Self>, ClusterError> {
         let path = dir.join("log").join(FILE);
         let bytes = read_file(disk, &path).map_err(|error| error.to_string());
         let read = bytes.and_then(|bytes| bytes.as_deref().map(parse).transpose());
@@ -55,7 +59,14 @@ impl Claim {
         };
         let is_own =
             |it: &Self| (it.cluster_id, it.member) == (identity.cluster_id, identity.member());
-        read.inspect_err(warn).ok().flatten().filter(is_own)
+        let claim = read.inspect_err(warn).ok().flatten().filter(is_own);
+        if identity.is_alone && claim.is_none_or(|it| it.granted.is_none()) {
+            let reason = "it is missing or damaged, so this node cannot prove that it may continue \
+                          alone. Stop the other node. Then run `duractor force-new-cluster` on the \
+                          directory of the node that accepted writes last, and empty the other one";
+            return Err(ClusterError::File { path, reason: reason.into() });
+        }
+        Ok(claim)
     }
 
     /// Writes the file atomically and durably, or removes it if there is no claim.

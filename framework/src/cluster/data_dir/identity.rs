@@ -68,6 +68,10 @@ pub(crate) struct Identity {
     pub(crate) stage: Stage,
     /// The other known members and their addresses, which are dialled after a restart.
     pub(crate) peers: Vec<(Member, String)>,
+    /// Whether the node has a granted [claim](super::claim), without which it must not start. Earlier
+    /// releases reject this field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_alone: bool,
 }
 
 impl Identity {
@@ -83,6 +87,7 @@ impl Identity {
             shards: config.cluster.shards,
             stage,
             peers: Vec::new(),
+            is_alone: false,
         }
     }
 
@@ -353,12 +358,15 @@ mod tests {
             shards: 12,
             stage: Stage::Member,
             peers: vec![(Member::new(1, 1), "a:1".into())],
+            is_alone: false,
         };
         let dir = tempfile::tempdir().expect("a temporary directory");
         let stored = |name| std::fs::read_to_string(dir.path().join(name)).expect("reads");
         identity.write(&StdDisk, dir.path()).expect("writes");
         assert_eq!(stored("identity"), golden);
-        assert_eq!(parse(golden.as_bytes()), Ok(identity));
+        assert_eq!(parse(golden.as_bytes()), Ok(identity.clone()));
+        let alone = Identity { is_alone: true, ..identity };
+        assert_eq!(parse(include_bytes!("identity-alone.txt")), Ok(alone));
 
         write_log_id(&StdDisk, dir.path(), 300).expect("writes");
         assert_eq!(stored("log-id"), "300\ncrc32c 6b01bea5\n");

@@ -95,12 +95,6 @@ pub trait Groups: Journal {
         Box::pin(std::future::ready(Err(JournalError::Membership { shard, reason })))
     }
 
-    /// Returns the nodes without which this one continues.
-    #[doc(hidden)]
-    fn excluded_peers(&self) -> BoxFuture<'_, Result<BTreeSet<Member>, JournalError>> {
-        Box::pin(std::future::ready(Ok(BTreeSet::new())))
-    }
-
     /// Returns whether [`split`](Self::split), [`adopt_shard_map`](Self::adopt_shard_map) and
     /// [`Journal::shard_map`] are implemented. Otherwise the cluster rejects splits.
     fn can_split(&self) -> bool {
@@ -150,7 +144,6 @@ impl Groups for LogJournal {
         fn reclaim(shard: ShardId, cleanup: BoxFuture<'static, Result<(), String>>)
             -> Pending<'_, bool>;
         fn continue_without(shard: ShardId, peer: Member) -> Pending<'_, ()>;
-        fn excluded_peers() -> Pending<'_, BTreeSet<Member>>;
         fn split(shard: ShardId, epoch: Term, pinned: Vec<EntityId>) -> Pending<'_, ShardMap>;
         fn adopt_shard_map(map: ShardMap) -> Pending<'_, ()>;
     }

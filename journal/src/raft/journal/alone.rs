@@ -1,7 +1,5 @@
 //! Continuing in a group of two voters without the other one.
 
-use std::collections::BTreeSet;
-
 use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 
@@ -10,36 +8,14 @@ use crate::{
     error::JournalError,
     id::ShardId,
     raft::{
-        exclude::{memberships, needs_only},
+        exclude::needs_only,
         supervisor::{Job, SupervisorMessage},
-        types::{members, stored_membership},
+        types::stored_membership,
     },
     transport::Member,
 };
 
 impl LogJournal {
-    /// Returns the learners of the groups whose only voter is this node. It reads the log, so the
-    /// replicas need not have started.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`JournalError::Membership`] if a group's membership cannot be read.
-    #[doc(hidden)]
-    pub fn excluded_peers(&self) -> BoxFuture<'_, Result<BTreeSet<Member>, JournalError>> {
-        Box::pin(async move {
-            let mut excluded = BTreeSet::new();
-            for shard in (0..self.log.shards()).map(ShardId) {
-                let all = memberships(&self.log.group(shard)).await;
-                let newest =
-                    all.map_err(|reason| JournalError::Membership { shard, reason })?.pop();
-                if let Some(alone) = newest.filter(|it| it.voter_ids().eq([self.me.to_u64()])) {
-                    excluded.extend(members(alone.non_write_voter_ids()));
-                }
-            }
-            Ok(excluded)
-        })
-    }
-
     /// Makes this node the only voter of a group whose other voter is `peer`, which need not be
     /// reachable and becomes a learner. No acknowledged write is lost. Await the result: the change
     /// continues if the future is dropped.

@@ -294,11 +294,11 @@ async fn let_both_continue_alone(witness: &Path) -> Pair {
 
 const BOTH_ALONE: &str = "have both continued alone";
 
-async fn assert_first_node_refuses_to_start(pair: &mut Pair) {
+async fn assert_first_node_refuses_to_start(pair: &mut Pair, reason: &str) {
     let restarted = pair.cluster.commands[0].stderr(Stdio::piped()).spawn().unwrap();
     let restarted = timeout(PATIENCE, restarted.wait_with_output()).await.unwrap().unwrap();
     assert!(!restarted.status.success());
-    assert!(String::from_utf8_lossy(&restarted.stderr).contains(BOTH_ALONE), "{restarted:?}");
+    assert!(String::from_utf8_lossy(&restarted.stderr).contains(reason), "{restarted:?}");
 }
 
 #[tokio::test]
@@ -310,9 +310,9 @@ async fn node_stops_for_good_if_both_have_continued_alone() {
     let has_stopped = async || pair.status(0).await.to_string().contains(BOTH_ALONE);
     until("node 1 says why it stops", has_stopped).await;
     pair.cluster.processes[0].kill().await.unwrap();
-    assert_first_node_refuses_to_start(&mut pair).await;
+    assert_first_node_refuses_to_start(&mut pair, BOTH_ALONE).await;
     pair.cluster.commands[0].env_remove("DURACTOR_WITNESS_URL");
-    assert_first_node_refuses_to_start(&mut pair).await;
+    assert_first_node_refuses_to_start(&mut pair, BOTH_ALONE).await;
 }
 
 #[tokio::test]
@@ -323,9 +323,10 @@ async fn node_that_lost_its_claim_refuses_to_start_beside_another_sole_voter() {
     pair.cluster.processes[0].kill().await.unwrap();
     let claim = pair.cluster.dir.path().join("node1/log/WITNESS");
     fs::write(&claim, "damaged").unwrap();
-    assert_first_node_refuses_to_start(&mut pair).await;
+    assert_first_node_refuses_to_start(&mut pair, "missing or damaged").await;
     fs::remove_file(claim).unwrap();
-    assert_first_node_refuses_to_start(&mut pair).await;
+    pair.cluster.commands[0].env_remove("DURACTOR_WITNESS_URL");
+    assert_first_node_refuses_to_start(&mut pair, "missing or damaged").await;
 }
 
 #[tokio::test]

@@ -20,15 +20,19 @@
 mod client;
 mod start;
 mod status;
+mod takeover;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use duractor_journal::{GroupStatus, Member, ShardId, Transport, transport::ProtocolVersion};
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep, timeout};
 
-use self::client::{Client, Version};
-pub(crate) use self::start::{expect_no_rival, is_outdated};
+pub(crate) use self::start::is_outdated;
+use self::{
+    client::{Client, Version},
+    takeover::Watch,
+};
 use super::context::{ClusterContext, TICK};
 use crate::{
     cluster::{
@@ -44,7 +48,7 @@ use crate::{
     config::witness::WitnessStore,
 };
 
-/// The interval between reads of the record while the node waits for a change.
+/// The interval between reads of the record while the node is alone or waits for a change.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval otherwise. These reads only keep the status current.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
@@ -73,6 +77,7 @@ pub(crate) async fn run(
         is_caught_up: false,
         reached_at: Instant::now(),
         unseated_since: None,
+        watch: Watch::new(),
     };
     while task.shared.removal().is_none() && task.shared.log_failure().is_none() {
         task.step().await;
@@ -103,6 +108,7 @@ struct Task {
     reached_at: Instant,
     /// Since when this process has been waiting for its seat.
     unseated_since: Option<Instant>,
+    watch: Watch,
 }
 
 /// What this node's groups say about its peer.
@@ -152,7 +158,8 @@ fn unusable<T>(result: &Result<T, String>) -> Option<String> {
 impl Task {
     async fn step(&mut self) {
         let situation = Situation::of(&self.shared);
-        if !matches!(situation, Situation::Larger) {
+        let is_larger = matches!(situation, Situation::Larger);
+        if !is_larger {
             self.tell_standing();
         }
         if let Some(other) = self.rival() {
@@ -162,16 +169,20 @@ impl Task {
             Situation::Together(peer) => self.together(*peer).await,
             Situation::Lost(peer, shards) if !shards.is_empty() => self.lost(*peer).await,
             _ => {
-                let interval = if self.is_rolled_back() { RETRY_INTERVAL } else { IDLE_INTERVAL };
+                let is_urgent = self.is_rolled_back() || (self.is_alone() && !is_larger);
+                let interval = if is_urgent { RETRY_INTERVAL } else { IDLE_INTERVAL };
                 if self.refresh(interval).await && self.is_alone() {
                     self.move_on().await;
                 }
                 Ok(())
             }
         };
+        // An earlier release or an interrupted takeover leaves the claim without this mark.
+        let done = done.and(self.mark_alone().await);
         let situation = Situation::of(&self.shared);
         if !matches!(situation, Situation::Lost(..)) && !self.is_alone() {
             self.reached_at = Instant::now();
+            self.watch.peer_reached();
         }
         self.report(&situation, done.err());
     }
@@ -250,9 +261,11 @@ impl Task {
         if self.read_at.is_some_and(|at| at.elapsed() < interval) {
             return false;
         }
+        let has_failed = !self.is_reachable && self.read_at.is_some();
         let read = self.client.read().await;
         self.read_at = Some(Instant::now());
         let Some(version) = self.note(read) else { return false };
+        self.watch.record_read(has_failed);
         if version.0 <= self.known.0 && version != self.known && !planted!(OldRecordAccepted) {
             tracing::error!(seen = self.known.0, found = version.0, "the witness has gone back");
             self.floor = self.floor.max(self.known.0.saturating_add(1));
@@ -288,6 +301,14 @@ impl Task {
         self.probed_at.is_some()
     }
 
+    /// Records a granted claim in the identity, so that a start notices if the claim is lost.
+    async fn mark_alone(&mut self) -> Result<(), String> {
+        if !self.is_alone() || self.shared.identity().is_alone {
+            return Ok(());
+        }
+        self.shared.change_identity(|it| it.is_alone = true).await.map_err(|it| it.to_string())
+    }
+
     async fn save(&mut self, claim: Option<Claim>) -> Result<(), String> {
         let shared = &self.shared;
         let _turn = shared.copy_check.saving.lock().await;
@@ -319,6 +340,7 @@ impl Task {
         let record = &self.known.1;
         let is_settled = self.claim.is_none()
             && !self.is_rolled_back()
+            && can_write(&shared.about())
             && theirs.is_none_or(|it| is_granted(record, it) && is_granted(record, self.seat));
         let is_read = self.refresh(if is_settled { IDLE_INTERVAL } else { RETRY_INTERVAL }).await;
         let is_usable = is_read && self.probe().await;
@@ -336,52 +358,12 @@ impl Task {
         let own = self.is_in_sync().then_some(self.seat);
         // The write may take effect even if it fails, so the claim ends first.
         if self.claim.is_some() {
+            shared.change_identity(|it| it.is_alone = false).await.map_err(|it| it.to_string())?;
             self.save(None).await?;
         }
         if !is_granted(&self.known.1, theirs) && self.write(Record::seating(theirs, own)).await {
             tracing::info!(%peer, "recorded in the witness that the other node is in sync");
         }
         Ok(())
-    }
-
-    /// Continues without the peer, once it has been away for long enough.
-    async fn lost(&mut self, peer: Member) -> Result<(), String> {
-        let shared = self.shared.clone();
-        let delay = Duration::from_millis(shared.config.witness.takeover_ms);
-        if self.reached_at.elapsed() < delay && !shared.is_stopping(peer) {
-            return Ok(());
-        }
-        // A node that cannot write leaves the claim to its peer.
-        let may_continue =
-            self.is_alone() || (can_write(&shared.about()) && self.try_claim().await?);
-        if !may_continue {
-            return Ok(());
-        }
-        // The peer may have returned meanwhile.
-        let Situation::Lost(peer, shards) = Situation::of(&shared) else { return Ok(()) };
-        let each = shards.into_iter().map(|shard| shared.groups.continue_without(shard, peer));
-        let excluded: Result<(), _> = join_all(each).await.into_iter().collect();
-        excluded.map_err(|error| format!("cannot continue without node {peer}: {error}"))
-    }
-
-    /// Claims the record if this node is in sync, and returns whether that succeeded.
-    async fn try_claim(&mut self) -> Result<bool, String> {
-        if !self.refresh(RETRY_INTERVAL).await || !(self.is_in_sync() || planted!(StaleTakesOver)) {
-            return Ok(false);
-        }
-        let new = || Claim::new(&self.shared.identity(), self.shared.env.entropy.next_u64());
-        let mut claim = self.claim.unwrap_or_else(new);
-        // The next process needs the id if this one ends before it learns the outcome.
-        self.save(Some(claim)).await?;
-        // Reading the claim back is not enough, because a write that ends it may still arrive.
-        if !self.write(Record::claimed(self.seat, claim.id)).await {
-            return Ok(false);
-        }
-        claim.granted = Some(self.known.0);
-        self.save(Some(claim)).await?;
-        tracing::warn!(
-            "recorded in the witness that only this node is in sync; it continues alone"
-        );
-        Ok(true)
     }
 }

@@ -1,15 +1,14 @@
-//! The checks before a node that has continued alone starts again.
+//! The check before a node that has continued alone starts again.
 
 use std::sync::Arc;
 
 use duractor_journal::Member;
 
-use super::client::{Client, Version};
+use super::client::Client;
 use crate::{
     cluster::{
         data_dir::{claim::Claim, identity::Identity},
         model::error::{ClusterError, RejectReason},
-        protocol::groups::Groups,
     },
     config::witness::WitnessStore,
 };
@@ -26,7 +25,8 @@ pub(crate) async fn is_outdated(
         return Err(both_alone(other));
     }
     let Some(store) = store else { return Ok(false) };
-    let (number, record) = read(store, identity).await?;
+    let read = Client::new(store, identity.cluster_id).read().await;
+    let (number, record) = read.map_err(|reason| ClusterError::WitnessUnreadable { reason })?;
     match record.holder() {
         _ if record.has_claim(id) || planted!(OldClaimAccepted) => Ok(false),
         _ if number > granted => Ok(true),
@@ -36,33 +36,6 @@ pub(crate) async fn is_outdated(
             Err(ClusterError::WitnessUnreadable { reason })
         }
     }
-}
-
-/// Fails if a node without a granted claim has excluded its peer, and that peer holds the record.
-/// Its claim was then deleted or damaged, and both nodes would accept writes.
-///
-/// An empty record proves nothing, because a cluster that is adding its second node looks the same.
-pub(crate) async fn expect_no_rival(
-    store: Option<Arc<dyn WitnessStore>>,
-    identity: &Identity,
-    claim: Option<Claim>,
-    groups: &dyn Groups,
-) -> Result<(), ClusterError> {
-    let is_granted = claim.is_some_and(|claim| claim.granted.is_some());
-    let Some(store) = store.filter(|_| identity.peers.len() == 1 && !is_granted) else {
-        return Ok(());
-    };
-    let excluded = groups.excluded_peers().await?;
-    if excluded.is_empty() {
-        return Ok(());
-    }
-    let holder = read(store, identity).await?.1.holder();
-    holder.filter(|it| excluded.contains(it)).map_or(Ok(()), |other| Err(both_alone(other)))
-}
-
-async fn read(store: Arc<dyn WitnessStore>, identity: &Identity) -> Result<Version, ClusterError> {
-    let read = Client::new(store, identity.cluster_id).read().await;
-    read.map_err(|reason| ClusterError::WitnessUnreadable { reason })
 }
 
 fn both_alone(other: Member) -> ClusterError {

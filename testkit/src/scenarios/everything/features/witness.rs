@@ -3,7 +3,10 @@
 //! The two nodes are never both the only voter of a shard. A node that is not in sync, or that
 //! cannot reach the witness, never takes over.
 
-use duractor::cluster::{Cluster, status::WitnessStatus};
+use duractor::{
+    cluster::{Cluster, status::WitnessStatus},
+    config::witness::{WitnessFuture, WitnessStore},
+};
 
 use super::super::prelude::*;
 use crate::scenarios::deployment::NodeFault;
@@ -20,11 +23,33 @@ pub(crate) struct Witness {
     bucket: Arc<Bucket>,
     /// What the second node sees instead, as if it had not mounted the share.
     stray: Lock<Option<Arc<Bucket>>>,
+    /// The node that cannot read the witness.
+    cut_off: Arc<Lock<Option<NodeId>>>,
+}
+
+/// A node's access to the witness.
+struct Access {
+    store: duractor_backup::witness::Witness,
+    node: NodeId,
+    cut_off: Arc<Lock<Option<NodeId>>>,
+}
+
+impl WitnessStore for Access {
+    fn newest(&self, cluster_id: u64) -> WitnessFuture<Option<(u64, Vec<u8>)>> {
+        match *self.cut_off.lock() == Some(self.node) {
+            true => Box::pin(async { Err("the network is unreachable".into()) }),
+            false => self.store.newest(cluster_id),
+        }
+    }
+
+    fn create(&self, cluster_id: u64, version: u64, contents: Vec<u8>) -> WitnessFuture<bool> {
+        self.store.create(cluster_id, version, contents)
+    }
 }
 
 impl Witness {
     pub(crate) fn new(run: &Arc<Run>, rng: &mut Rng) -> Self {
-        Self { bucket: Bucket::new(run, rng), stray: Lock::default() }
+        Self { bucket: Bucket::new(run, rng), stray: Lock::default(), cut_off: Arc::default() }
     }
 }
 
@@ -39,7 +64,9 @@ impl Feature for Witness {
         let stray = self.stray.lock().clone().filter(|_| process.node == SECOND);
         let bucket = stray.unwrap_or_else(|| self.bucket.clone());
         if let Some(process) = world.process_of(process.boot) {
-            config.witness.set_store(duractor_backup::witness::Witness::new(bucket.store(process)));
+            let (node, cut_off) = (process.node, self.cut_off.clone());
+            let store = duractor_backup::witness::Witness::new(bucket.store(process));
+            config.witness.set_store(Access { store, node, cut_off });
         }
     }
 
@@ -171,16 +198,27 @@ impl Witness {
         reunite(swarm).await
     }
 
-    /// Cuts the link, and then takes the witness back to when both nodes had a seat.
+    /// Cuts the link, and takes the witness back to when both nodes had a seat as soon as one is
+    /// alone. At times the other cannot read the witness until then.
     async fn put_back(&self, swarm: &Swarm, mut rng: Rng) -> Checked {
         let (world, victim, _) = pick(swarm, &mut rng).await?;
         let earlier = self.bucket.objects().clone();
+        *self.cut_off.lock() = rng.chance(0.5).then_some(victim);
         world.partition(victim, None, OUTAGE.as_millis() as u64);
-        until_alone(&world).await?;
-        swarm.write(&DIARIES, &mut rng).await?;
-        // A node that has not read the claim yet cannot know of it.
-        wait(1_000).await;
+        let first_shard = async {
+            while !world.clusters().any(|cluster| leads_alone(&cluster)) {
+                wait(1).await;
+            }
+        };
+        if timeout(Duration::from_millis(2 * TAKEOVER_MS), first_shard).await.is_err() {
+            return violated(format!("V: no node continues alone: {}", problems(&world)));
+        }
+        if rng.chance(0.5) {
+            swarm.write(&DIARIES, &mut rng).await?;
+        }
         *self.bucket.objects() = earlier;
+        *self.cut_off.lock() = None;
+        until_alone(&world).await?;
         wait(rng.below(2 * TAKEOVER_MS)).await;
         swarm.write(&DIARIES, &mut rng).await?;
         reunite(swarm).await

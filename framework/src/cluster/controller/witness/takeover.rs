@@ -1,0 +1,114 @@
+//! How a node claims the record and excludes its peer.
+//!
+//! The witness may be put back to a state in which both nodes have a seat. A node that has read the
+//! other's claim refuses that state, and two waits cover a node that has not:
+//!
+//! - A node reads the record continuously once it has lost its peer, and a claim is granted only
+//!   after it has been in the record for long enough to be read.
+//! - After a gap in those reads, a node waits until a peer that is alone has restored its claim.
+
+use std::time::Duration;
+
+use duractor_journal::Member;
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep};
+
+use super::{RETRY_INTERVAL, Situation, Task};
+use crate::cluster::{
+    data_dir::claim::Claim, model::witness::Record, planner::redundancy::can_write,
+};
+
+/// How long a claim is in the record before it is granted. It is part of `witness.takeover_ms`.
+const NOTICE: Duration = Duration::from_millis(500);
+/// The time between two reads that counts as a gap.
+const GAP: Duration = Duration::from_secs(1);
+/// How long a node that is alone may need to notice an older record and to replace it.
+const REPAIR: Duration = Duration::from_secs(2);
+
+/// Tracks the times in which this node could have missed a claim.
+pub(super) struct Watch {
+    /// When the node last read the record or reached its peer.
+    informed_at: Instant,
+    /// What counts as a gap. It doubles with each one, so that a slow witness still grants a claim.
+    gap: Duration,
+    claims_from: Instant,
+}
+
+impl Watch {
+    pub(super) fn new() -> Self {
+        Self { informed_at: Instant::now(), gap: GAP, claims_from: Instant::now() }
+    }
+
+    pub(super) fn record_read(&mut self, follows_failure: bool) {
+        if self.informed_at.elapsed() > self.gap || (follows_failure && self.gap == GAP) {
+            self.claims_from = Instant::now() + REPAIR;
+            self.gap *= 2;
+        }
+        self.informed_at = Instant::now();
+    }
+
+    /// Also notices a gap, because a process that was paused finds its old link at first.
+    pub(super) fn peer_reached(&mut self) {
+        self.record_read(false);
+        self.gap = GAP;
+    }
+}
+
+impl Task {
+    /// Continues without the peer, once it has been away for long enough.
+    pub(super) async fn lost(&mut self, peer: Member) -> Result<(), String> {
+        let shared = self.shared.clone();
+        let is_stopping = shared.is_stopping(peer);
+        let delay = Duration::from_millis(shared.config.witness.takeover_ms);
+        if self.is_alone() {
+            if self.reached_at.elapsed() < delay && !is_stopping {
+                return Ok(());
+            }
+        } else {
+            let interval = if self.is_in_sync() { Duration::ZERO } else { RETRY_INTERVAL };
+            let is_read = self.refresh(interval).await;
+            let is_due = self.reached_at.elapsed() + NOTICE >= delay
+                && self.watch.claims_from <= Instant::now();
+            // A node that cannot write leaves the claim to its peer.
+            let may_claim =
+                (self.is_in_sync() || planted!(StaleTakesOver)) && can_write(&shared.about());
+            if !(is_read && may_claim && (is_due || is_stopping) && self.claim(is_stopping).await?)
+            {
+                return Ok(());
+            }
+        }
+        self.mark_alone().await?;
+        // The peer may have returned meanwhile.
+        let Situation::Lost(peer, shards) = Situation::of(&shared) else { return Ok(()) };
+        let each = shards.into_iter().map(|shard| shared.groups.continue_without(shard, peer));
+        let excluded: Result<(), _> = join_all(each).await.into_iter().collect();
+        excluded.map_err(|error| format!("cannot continue without node {peer}: {error}"))
+    }
+
+    /// Claims the record, and returns whether that was granted. A peer that is stopping needs no
+    /// notice, because its seat ends with its process.
+    async fn claim(&mut self, is_peer_stopping: bool) -> Result<bool, String> {
+        let new = || Claim::new(&self.shared.identity(), self.shared.env.entropy.next_u64());
+        let mut claim = self.claim.unwrap_or_else(new);
+        // The next process needs the id if this one ends before it learns the outcome.
+        self.save(Some(claim)).await?;
+        // Reading the claim back is not enough, because a write that ends it may still arrive.
+        if !self.write(Record::claimed(self.seat, claim.id)).await {
+            return Ok(false);
+        }
+        if !is_peer_stopping {
+            let written = self.known.clone();
+            sleep(NOTICE).await;
+            let is_kept = self.refresh(Duration::ZERO).await && self.known == written;
+            if !is_kept || !matches!(Situation::of(&self.shared), Situation::Lost(..)) {
+                return Ok(false);
+            }
+        }
+        claim.granted = Some(self.known.0);
+        self.save(Some(claim)).await?;
+        tracing::warn!(
+            "recorded in the witness that only this node is in sync; it continues alone"
+        );
+        Ok(true)
+    }
+}
