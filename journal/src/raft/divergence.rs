@@ -8,10 +8,11 @@
 use openraft::{errors::Fatal, raft::VoteRequest};
 
 use super::{
-    recovery::two_histories,
+    members::SKIPPED_TERMS,
+    recovery::{TERM_GAP, two_histories},
     recovery_query::{NO_CANDIDATE, call_timeout, log_end},
     replica::Replica,
-    types::{Group, RaftVote, decode_vote},
+    types::{Group, RaftVote, decode_vote, to_log_id},
     wire::{Call, Response},
 };
 use crate::{log::format::entry::LogId, transport::Member};
@@ -23,6 +24,9 @@ pub(super) enum Conflict {
     SecondLeader,
     /// The leader's log lacks an entry that the replica has applied.
     LacksCommit,
+    /// The group has skipped this voter, whose last entries may have been acknowledged. Even if they
+    /// were not applied after a restart, the node's snapshots may include them.
+    Skipped,
 }
 
 /// Compares the replica with a leader whose log has the entries `ids`.
@@ -39,8 +43,33 @@ pub(super) fn find(
     if known.is_some_and(|it| it.leader_id.term == theirs.term && it.leader_id != theirs) {
         return Some(Conflict::SecondLeader);
     }
-    let applied = state.applied?;
-    ids.any(|id| excludes(id, applied)).then_some(Conflict::LacksCommit)
+    let last = state.last.or(state.purged)?;
+    ids.find_map(|id| match state.applied {
+        Some(applied) if excludes(id, applied) => Some(Conflict::LacksCommit),
+        _ => {
+            (id.index <= last.index && was_skipped(replica, last, id)).then_some(Conflict::Skipped)
+        }
+    })
+}
+
+/// Like [`find`], for a checkpoint, which does not show the entries that it would replace.
+pub(super) fn find_in_checkpoint(
+    replica: &Replica,
+    leader: &RaftVote,
+    at: LogId,
+) -> Option<Conflict> {
+    find(replica, leader, [at].into_iter()).or_else(|| {
+        let state = replica.log.state();
+        was_skipped(replica, state.last.or(state.purged)?, at).then_some(Conflict::Skipped)
+    })
+}
+
+/// Returns whether the group skipped this voter between its `last` entry and a leader's `later` one.
+fn was_skipped(replica: &Replica, last: LogId, later: LogId) -> bool {
+    // The voter's own terms shorten the gap. A forced or restored cluster leaves a larger one.
+    (TERM_GAP / 2..SKIPPED_TERMS).contains(&later.term.saturating_sub(last.term))
+        && !replica.recovery.has_reported(to_log_id(last))
+        && replica.metrics().membership_config.voter_ids().any(|id| id == replica.me().to_u64())
 }
 
 /// Acts on a conflict, and returns whether the leader's request must be refused. Once there are two
@@ -70,6 +99,9 @@ pub(super) async fn refuses(
     }
     tracing::error!(shard = shard.0, "{}", two_histories(leader));
     replica.recovery.diverge(leader);
+    if let Err(error) = replica.log.set_diverged_from(Some(leader.to_u64())).await {
+        tracing::error!(shard = shard.0, %error, "cannot record that the shard has two histories");
+    }
     Ok(true)
 }
 

@@ -169,7 +169,7 @@ async fn reply(replica: &Replica, sender: Member, call: Call) -> Handled {
         {
             Err("the replica is recovering from a discarded log tail, or has diverged".into())
         }
-        Call::LogEnd => Ok(Response::LogEnd(recovery_query::log_end(replica).await?)),
+        Call::LogEnd => Ok(Response::LogEnd(recovery_query::report_end(replica).await?)),
         Call::Vote(vote) if vote.leadership_transfer_from.is_some() => {
             Ok(Response::Vote(replica.vote_despite_lease(vote).await?))
         }
@@ -185,7 +185,7 @@ async fn reply(replica: &Replica, sender: Member, call: Call) -> Handled {
             Ok(Response::ReadIndex(Some(*read.read_log_id().log_id())))
         }
         Call::CheckpointBegin { vote, cut } => {
-            if let Some(conflict) = divergence::find(replica, &vote, [cut.at].into_iter())
+            if let Some(conflict) = divergence::find_in_checkpoint(replica, &vote, cut.at)
                 && divergence::refuses(replica, vote, conflict).await?
             {
                 return Err("the checkpoint is of another history".into());

@@ -46,7 +46,7 @@ const MAX_CAUGHT_UP_LAG: u64 = 64;
 /// Number of terms to skip when a group is forced to continue without its lost nodes. They may have
 /// seen later terms than this node has, and a writer epoch must never repeat, because fencing
 /// tokens are derived from it.
-const SKIPPED_TERMS: u64 = 1 << 16;
+pub(super) const SKIPPED_TERMS: u64 = 1 << 16;
 
 /// The desired membership of a group.
 pub(crate) struct Change {
@@ -336,6 +336,7 @@ pub(crate) async fn force_single_voter(
             continue;
         }
         append_unelected(&group, me, &sole_voter(me), SKIPPED_TERMS).await?;
+        group.set_diverged_from(None).await?;
         forced.push(ShardId(n));
     }
     Ok(forced)

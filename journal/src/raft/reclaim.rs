@@ -41,6 +41,9 @@ pub(crate) async fn run(
     peers: &Peers,
     cleanup: BoxFuture<'static, Result<(), String>>,
 ) -> Result<(), String> {
+    if log.diverged_from().is_some() {
+        return Err("this replica may have the only copy of some writes".into());
+    }
     let _applier = log.take_over().await;
     log.flushed().await.map_err(|error| error.to_string())?;
     let floor = removed_at(log, peers).await.ok_or("no replica confirms this node's removal")?;

@@ -8,7 +8,7 @@
 //! 2. It follows leaders again, but until its own log reaches the target, it starts no election and
 //!    votes only for candidates whose logs reach it.
 //!
-//! A replica whose history has [diverged](super::divergence) takes no part until it is restarted.
+//! A replica whose history has [diverged](super::divergence) takes no part, even after a restart.
 //!
 //! This module holds the state and the rules. `recovery_query.rs` asks the other replicas.
 
@@ -25,6 +25,10 @@ use super::{
     wire::LogEnd,
 };
 use crate::transport::Member;
+
+/// How many terms a replica leaves out when it skips absent voters. They may have led terms that it
+/// has forgotten, and they recognize the gap if they return.
+pub(super) const TERM_GAP: u64 = 1 << 12;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
@@ -47,13 +51,15 @@ struct State {
     contacts: BTreeSet<Member>,
     waiting_for: BTreeSet<Member>,
     skip_absent: bool,
+    /// The end of the log when a recovering replica last asked for it.
+    reported: Option<RaftLogId>,
 }
 
 impl Recovery {
     pub(super) fn new(needed: bool) -> Self {
         let phase = if needed { Phase::Asking } else { Phase::Done };
         let (contacts, waiting_for) = Default::default();
-        let state = State { phase, contacts, waiting_for, skip_absent: false };
+        let state = State { phase, contacts, waiting_for, skip_absent: false, reported: None };
         Self { state: Mutex::new(state), woken: Notify::new() }
     }
 
@@ -121,6 +127,16 @@ impl Recovery {
         Some(leader)
     }
 
+    /// Records that a recovering replica knows where this log ends.
+    pub(super) fn report(&self, last: Option<RaftLogId>) {
+        lock(&self.state).reported = last;
+    }
+
+    /// Returns whether a recovery has taken the log up to `last` into account.
+    pub(super) fn has_reported(&self, last: RaftLogId) -> bool {
+        lock(&self.state).reported >= Some(last)
+    }
+
     pub(super) fn contacts(&self) -> BTreeSet<Member> {
         lock(&self.state).contacts.clone()
     }
@@ -150,9 +166,10 @@ impl Recovery {
 /// Describes a replica that has refused a leader.
 pub(super) fn two_histories(leader: Member) -> String {
     format!(
-        "the shard has two histories: node {leader} leads it without writes that this node has \
-         committed, as after a start from an old copy. This node keeps its own and takes no part. \
-         Force a new cluster from this directory to keep them, or empty it to follow node {leader}"
+        "the shard has two histories: node {leader} leads it without writes that this node may have \
+         acknowledged, as after a start from an old copy or after skip-absent-voters. This node keeps \
+         its own and takes no part. Force a new cluster from this directory to keep them, or empty it \
+         to follow node {leader}"
     )
 }
 

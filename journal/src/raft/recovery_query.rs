@@ -20,7 +20,7 @@ use openraft::{
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    recovery::Survey,
+    recovery::{Survey, TERM_GAP},
     replica::Replica,
     types::{Group, RaftLogId, RaftMembership, RaftVote, members, to_log_id},
     wire::{Call, LogEnd, Response},
@@ -40,13 +40,14 @@ type Ends = BTreeMap<Member, LogEnd>;
 /// stops.
 pub(super) async fn run(replica: &Replica) -> Result<(), Fatal<Group>> {
     let recovery = &replica.recovery;
-    if !recovery.is_active() {
+    if !recovery.is_active() || recovery.diverged_from().is_some() {
         return Ok(());
     }
     let heartbeat = Duration::from_millis(replica.timing.heartbeat_ms);
     let voters = BTreeSet::new();
     let began = Instant::now();
-    let mut rounds = Rounds { replica, voters, began, quorum_since: None, warned: false };
+    let mut rounds =
+        Rounds { replica, voters, began, quorum_since: None, warned: false, has_skipped: false };
     let is_caught_up = || recovery.is_reached_by(replica.log.durable().map(to_log_id));
     let mut backoff = heartbeat;
     while !is_caught_up() {
@@ -77,6 +78,7 @@ struct Rounds<'a> {
     /// Since when a quorum has responded in every round.
     quorum_since: Option<Instant>,
     warned: bool,
+    has_skipped: bool,
 }
 
 impl Rounds<'_> {
@@ -88,9 +90,11 @@ impl Rounds<'_> {
             Some(survey) if survey.absent.is_empty() => Some(survey.last),
             _ => end_of_confirmed_leader(replica, &ends).await,
         };
+        let gap = if target.is_some() || self.has_skipped { 0 } else { TERM_GAP };
         let target = target.or_else(|| self.wait_or_skip(survey.as_ref()?));
         if let Some(target) = target {
-            raise_term(replica, &ends).await?;
+            raise_term(replica, &ends, gap).await?;
+            self.has_skipped |= gap > 0;
             replica.recovery.set_target(target);
         }
         self.voters = survey.map(|survey| survey.voters).unwrap_or_default();
@@ -99,7 +103,7 @@ impl Rounds<'_> {
 
     async fn ask_all(&self) -> Result<Ends, Fatal<Group>> {
         let replica = self.replica;
-        let own = log_end(replica).await?;
+        let own = report_end(replica).await?;
         let mut others = replica.recovery.contacts();
         others.extend(members(own.members.voter_ids()).union(&self.voters));
         others.remove(&replica.me());
@@ -174,22 +178,26 @@ async fn end_of_confirmed_leader(replica: &Replica, ends: &Ends) -> Option<Optio
 /// anyone. It then cannot vote twice in that term, or follow a leader that its lost vote deposed.
 ///
 /// A candidate stores its term before it requests votes. The only other vote is the one that a
-/// leader gives its successor in advance.
-async fn raise_term(replica: &Replica, ends: &Ends) -> Result<(), Fatal<Group>> {
+/// leader gives its successor in advance. `gap` covers the terms of voters that were not asked.
+async fn raise_term(replica: &Replica, ends: &Ends, gap: u64) -> Result<(), Fatal<Group>> {
     let me = replica.me();
     // A sole voter has no one to vote for, and later rounds have no lost vote left to cover.
-    let Some(own) = ends.get(&me).filter(|_| ends.len() > 1 && replica.recovery.is_asking()) else {
-        return Ok(());
-    };
+    let is_needed = gap > 0 || (ends.len() > 1 && replica.recovery.is_asking());
+    let Some(own) = ends.get(&me).filter(|_| is_needed) else { return Ok(()) };
     let stored = own.vote.leader_id;
     let in_advance = stored.term + u64::from(stored.voted_for == me.to_u64());
-    let term = ends.values().map(|end| end.vote.leader_id.term).fold(in_advance, u64::max);
+    let term = ends.values().map(|end| end.vote.leader_id.term).fold(in_advance, u64::max) + gap;
     if term > stored.term {
         let request = VoteRequest::new(RaftVote::new(term, NO_CANDIDATE), own.last);
         // `vote_blocked` honors the lease instead.
         replica.vote_despite_lease(request).await.map_err(|_| Fatal::Stopped)?;
     }
     Ok(())
+}
+
+/// Returns the [`log_end`] for a recovering replica.
+pub(super) async fn report_end(replica: &Replica) -> Result<LogEnd, Fatal<Group>> {
+    log_end(replica).await.inspect(|end| replica.recovery.report(end.last))
 }
 
 /// Returns the replica's vote, last entry and membership, whether or not they are durable yet.

@@ -187,6 +187,9 @@ impl Replica {
         let promised = Duration::from_millis(if bound { timing.election_max_ms } else { 0 });
         let vote_blocked_until = Instant::now() + promised;
         let recovery = Recovery::new(log.has_recovery_flag());
+        if let Some(leader) = log.diverged_from() {
+            recovery.diverge(Member::from_u64(leader));
+        }
         let may_elect = !bound && !recovery.is_active() && log.vote_floor().is_none();
         let config = raft_config(timing, may_elect)?;
         let raft = Raft::new(me, config, network, store, machine).await?;

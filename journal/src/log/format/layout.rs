@@ -14,6 +14,7 @@
 //!                               (see `sealed`); generation g2 replaces g1
 //! shard-3.recovering            empty; shard 3 may have lost writes (see `recovery_flag`)
 //! shard-3.floor-7-1234          empty; shard 3 was dropped at this entry (see `vote_floor`)
+//! shard-3.diverged-4294967297   empty; shard 3 has refused this leader (see `divergence_flag`)
 //! *.tmp                         under construction; removed when the log is opened
 //! ```
 //! Every file starts with a 64-byte header:

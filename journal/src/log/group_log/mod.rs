@@ -34,6 +34,7 @@ use super::{
     },
     state::{
         apply::{Fetched, Machine, Need, Pause, Placed, fetch},
+        divergence_flag,
         group_state::{Group, Replica},
         recovery_flag,
         shared::{LogContext, Task, until_flushed},
@@ -115,6 +116,27 @@ impl GroupLog {
             }
         };
         self.shared.env.offload(job).await;
+    }
+
+    /// Returns the Raft id of the leader that the group has refused for its different history.
+    pub(crate) fn diverged_from(&self) -> Option<u64> {
+        self.group.replica().diverged_from
+    }
+
+    /// Durably records or forgets that leader.
+    pub(crate) async fn set_diverged_from(&self, leader: Option<u64>) -> Result<(), JournalError> {
+        let known = std::mem::replace(&mut self.group.replica().diverged_from, leader);
+        if known.is_some() == leader.is_some() {
+            return Ok(());
+        }
+        let (shared, shard) = (self.shared.clone(), self.shard());
+        let job = move || {
+            shared.check_open()?;
+            divergence_flag::set(&*shared.env.disk, shared.dir(), shard, leader).map_err(|error| {
+                JournalError::io("recording a divergence in", shared.dir(), &error)
+            })
+        };
+        self.shared.env.offload(job).await.unwrap_or(Err(JournalError::Closed))
     }
 
     /// Appends entries that follow the last one. They can be [read](Self::read) immediately, and

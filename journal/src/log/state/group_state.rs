@@ -63,6 +63,8 @@ pub(crate) struct Replica {
     pub staged: Marked,
     /// Whether the group's [recovery flag](super::recovery_flag) is set.
     pub recovering: bool,
+    /// The leader in the group's [divergence flag](super::divergence_flag).
+    pub diverged_from: Option<u64>,
     /// The group's [vote floor](super::vote_floor), if its log was ever dropped.
     pub vote_floor: Option<LogId>,
 }

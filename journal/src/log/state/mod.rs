@@ -4,6 +4,7 @@
 pub(crate) mod apply;
 pub(crate) mod checkpoint_admission;
 pub(crate) mod disk_full_backoff;
+pub(crate) mod divergence_flag;
 pub(crate) mod group_state;
 pub(crate) mod open;
 pub(crate) mod options;

@@ -12,7 +12,8 @@ use std::{
 };
 
 use super::{
-    options::LogConfig, recover::Recovered, recovery_flag, shared::SharedLock, vote_floor,
+    divergence_flag, options::LogConfig, recover::Recovered, recovery_flag, shared::SharedLock,
+    vote_floor,
 };
 use crate::{
     disk::{Disk, create_dir_durably},
@@ -85,6 +86,7 @@ pub(crate) fn open(config: &LogConfig, env: &Env) -> Result<Opened, JournalError
     let group = |shard| {
         let mut group = Recovered::default();
         group.replica.recovering = recovery_flag::is_set(&names, ShardId(shard));
+        group.replica.diverged_from = divergence_flag::find(&names, ShardId(shard));
         group.replica.vote_floor = vote_floor::find(&names, ShardId(shard));
         group
     };

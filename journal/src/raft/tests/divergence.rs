@@ -72,15 +72,23 @@ async fn replica_keeps_its_writes_and_reports_a_second_history() {
         let epoch = claimed(&owner, SHARD).await;
         owner.append(batch(epoch, 1, "other")).await.expect("nothing shows the loss");
         nodes.start(1).await;
-        sleep(LONG).await;
-        let status = nodes.running[&1].group(SHARD);
-        let is_reported = status.problem.as_ref().is_some_and(|it| it.contains("two histories"));
-        assert!(is_reported, "{is_elected}: {status:?}");
+        nodes.expect_two_histories(1).await;
 
         nodes.kill(5 - leader);
         assert!(owner.append(batch(epoch, 2, "c")).await.is_err(), "node 1 acknowledges nothing");
         sleep(LONG).await;
         assert_eq!(nodes.running[&1].group(SHARD).leader, None);
         assert_eq!(payloads(&nodes.running[&1]).await, ["a", "b"]);
+
+        // No leader is left that could show the conflict again.
+        nodes.kill(leader);
+        nodes.kill(1);
+        nodes.start(1).await;
+        nodes.expect_two_histories(1).await;
+        nodes.kill(1);
+        let env = env(&nodes.disks[&1], 1);
+        LogJournal::force_single_voter(log_config(), env, member(1)).await.expect("forced");
+        nodes.start(1).await;
+        nodes.expect(&["a", "b"]).await;
     }
 }

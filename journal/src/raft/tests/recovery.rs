@@ -113,6 +113,14 @@ impl Nodes {
         assert_eq!((status.recovering, status.waiting_for), (true, [member(absent)].into()));
     }
 
+    /// Checks that a node refuses to take part.
+    pub(super) async fn expect_two_histories(&self, n: u32) {
+        sleep(LONG).await;
+        let status = self.running[&n].group(SHARD);
+        let is_reported = status.problem.as_ref().is_some_and(|it| it.contains("two histories"));
+        assert!(is_reported && status.leader.is_none(), "{status:?}");
+    }
+
     /// Checks that every running node recovers and serves exactly these events.
     pub(super) async fn expect(&self, events: &[&'static str]) {
         for (n, node) in &self.running {
@@ -240,7 +248,35 @@ async fn override_keeps_the_writes_of_voters_that_are_present() {
         assert_eq!(nodes.running[&present].skip_absent_voters(), []);
         assert_eq!(nodes.running[&1].skip_absent_voters(), [SHARD]);
         nodes.expect(events).await;
+        nodes.start(absent).await;
+        match absent {
+            2 => nodes.expect_two_histories(2).await,
+            _ => nodes.expect(events).await,
+        }
     }
+}
+
+/// Cause: a checkpoint showed no conflict. Consequence: a skipped voter silently lost its writes,
+/// and kept snapshots that included them. Fix: it recognizes the gap in the terms.
+#[tokio::test(start_paused = true)]
+async fn skipped_voter_refuses_a_checkpoint() {
+    let mut nodes = Nodes::with_write_on_two(1, Duration::ZERO).await;
+    flip_write(&nodes.disks[&1]);
+    nodes.recovery_wait = Some(Duration::from_secs(1));
+    nodes.start(1).await;
+    nodes.start(3).await;
+    nodes.expect(&["a"]).await;
+    let leader = nodes.running.values().find(|it| it.group(SHARD).role == Role::Leader);
+    let leader = leader.expect("a leader").clone();
+    let epoch = claimed(&leader, SHARD).await;
+    for seq in 1..5 {
+        leader.append(batch(epoch, seq, "other")).await.expect("appended");
+    }
+    leader.maintain().await.expect("sealed");
+    let state = leader.replica(SHARD).expect("runs").log.state();
+    assert!(state.purged.is_some_and(|it| it.term == epoch.0), "{:?}", state.purged);
+    nodes.start(2).await;
+    nodes.expect_two_histories(2).await;
 }
 
 #[tokio::test(start_paused = true)]
