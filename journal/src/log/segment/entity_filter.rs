@@ -1,18 +1,13 @@
-//! A Bloom filter in memory over the entities of many sealed files, so that the lookup of a new
-//! entity reads none of them.
+//! Bloom filters in memory over the entities of many sealed files, so that a lookup reads few of them.
 //!
 //! An entity sets one bit in each word of one cache line. A false positive falls back to the
 //! files' own filters, which can take thousands of reads, so each entity gets at least 24 bits.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-use xxhash_rust::xxh3::xxh3_128;
+use xxhash_rust::xxh3::xxh3_128_with_seed;
 
-use super::{
-    read_mode::{ReadMiss, ReadMode},
-    sealed::Sealed,
-};
-use crate::{error::JournalError, log::format::bloom::page_of};
+use crate::log::format::bloom::page_of;
 
 type Block = [AtomicU64; 8];
 
@@ -21,7 +16,60 @@ const PER_BLOCK: u64 = 21;
 /// The most blocks, which take 256 MiB. Beyond 88 million entities, false positives increase.
 const MAX_BLOCKS: u64 = 4 << 20;
 
-/// The filter. A reader may rely on a file's entities once it has a file set that says so, whose
+/// The number of files that share a key in the filter of [`Scope::Group`].
+const FILES_PER_GROUP: u64 = 16;
+
+/// What a filter tells about an entity.
+#[derive(Clone, Copy)]
+pub(crate) enum Scope {
+    /// Whether any file has it.
+    Log,
+    /// Whether a certain group of files has it. This filter has an entry for each such group, so it
+    /// can fill up much sooner.
+    Group,
+}
+
+impl Scope {
+    pub(crate) const ALL: [Self; 2] = [Self::Log, Self::Group];
+
+    /// Returns the number of sealed files from which a log has the filter.
+    pub(crate) fn min_files(self) -> usize {
+        match self {
+            Self::Log => 4,
+            Self::Group => 3 * FILES_PER_GROUP as usize,
+        }
+    }
+
+    /// Returns the group of the file that has `older` files before it when it is added.
+    pub(crate) fn group(self, older: usize) -> u64 {
+        match self {
+            Self::Log => 0,
+            Self::Group => older as u64 / FILES_PER_GROUP,
+        }
+    }
+}
+
+/// A file's place in a filter.
+#[derive(Default)]
+pub(crate) struct Filtered {
+    /// One more than the file's group, or 0. It changes only together with the file set.
+    group: AtomicU64,
+    /// Whether there has been an attempt to add the file.
+    pub is_tried: AtomicBool,
+}
+
+impl Filtered {
+    /// Returns the group under which the filter has the file's entities, if it has them.
+    pub(crate) fn group(&self) -> Option<u64> {
+        self.group.load(Relaxed).checked_sub(1)
+    }
+
+    pub(crate) fn set_group(&self, group: Option<u64>) {
+        self.group.store(group.map_or(0, |it| it + 1), Relaxed);
+    }
+}
+
+/// A filter. A reader may rely on a file's entities once it has a file set that says so, whose
 /// lock orders the accesses.
 pub(crate) struct EntityFilter {
     blocks: Box<[Block]>,
@@ -43,39 +91,23 @@ impl EntityFilter {
         (entities > blocks * PER_BLOCK && blocks < MAX_BLOCKS).then(|| Self::new(entities))
     }
 
-    fn bits(&self, hash: u64) -> impl Iterator<Item = (&AtomicU64, u64)> {
+    fn bits(&self, hash: u64, group: u64) -> impl Iterator<Item = (&AtomicU64, u64)> {
         // The hashes of one shard share some of their bits.
-        let mixed = xxh3_128(&hash.to_le_bytes());
+        let mixed = xxh3_128_with_seed(&hash.to_le_bytes(), group);
         let block = &self.blocks[page_of((mixed >> 64) as u64, self.blocks.len() as u64) as usize];
         block.iter().zip((mixed as u64).to_le_bytes().map(|byte| 1 << (byte % 64)))
     }
 
-    /// Returns whether an entity may have been added. There are no false negatives.
-    pub(crate) fn may_have(&self, hash: u64) -> bool {
-        self.bits(hash).all(|(word, bit)| word.load(Relaxed) & bit != 0)
+    /// Returns whether an entity may have been added to a group. There are no false negatives.
+    pub(crate) fn may_have(&self, hash: u64, group: u64) -> bool {
+        self.bits(hash, group).all(|(word, bit)| word.load(Relaxed) & bit != 0)
     }
 
-    fn add(&self, hash: u64) {
-        if !self.may_have(hash) {
-            self.bits(hash).for_each(|(word, bit)| _ = word.fetch_or(bit, Relaxed));
+    pub(crate) fn add(&self, hash: u64, group: u64) {
+        if !self.may_have(hash, group) {
+            self.bits(hash, group).for_each(|(word, bit)| _ = word.fetch_or(bit, Relaxed));
             self.entities.fetch_add(1, Relaxed);
         }
-    }
-
-    /// Adds the entities in a file's directory, unless the log stops first.
-    pub(crate) fn add_file(
-        &self,
-        sealed: &Sealed,
-        is_stopped: &dyn Fn() -> bool,
-    ) -> Result<(), JournalError> {
-        for page in 0..sealed.trailer.pages {
-            if is_stopped() {
-                return Err(JournalError::Closed);
-            }
-            let rows = sealed.page(page, ReadMode::Blocking).map_err(ReadMiss::into_error)?;
-            rows.into_iter().for_each(|(hash, _)| self.add(hash));
-        }
-        Ok(())
     }
 }
 
@@ -86,9 +118,9 @@ mod tests {
     #[test]
     fn full_filter_has_no_false_negatives_and_few_false_positives() {
         let filter = EntityFilter::new(50_000);
-        (0..100_000).for_each(|n| filter.add(n << 8));
-        assert!((0..100_000).all(|n| filter.may_have(n << 8)));
-        let wrong = (100_000..200_000).filter(|n| filter.may_have(n << 8)).count();
+        (0..100_000).for_each(|n| filter.add(n << 8, 0));
+        assert!((0..100_000).all(|n| filter.may_have(n << 8, 0)));
+        let wrong = (100_000..200_000).filter(|n| filter.may_have(n << 8, 0)).count();
         assert!(wrong < 500, "{wrong} of 100,000");
         assert!(filter.grown(0).is_none() && filter.grown(1_000).is_some());
     }

@@ -12,7 +12,7 @@ use std::{
 
 use super::{
     active::Live,
-    entity_filter::EntityFilter,
+    entity_filter::{EntityFilter, Scope},
     erased::{Erased, RegisterRuns},
     footer::{Base, ShardRow},
     head_cache::CachedHead,
@@ -138,16 +138,19 @@ pub(crate) struct FileSet {
     pub live: Vec<Arc<Live>>,
     /// All files, oldest first.
     chain: Vec<Source>,
-    /// The filter over the entities of the sealed files that are [marked](Sealed::is_filtered).
-    pub filter: Option<Arc<EntityFilter>>,
-    /// The indexes of all other files in the chain.
-    unfiltered: Vec<usize>,
+    /// The filters over the entities of the [marked](Sealed::filtered) files, by [`Scope`].
+    pub filters: [Option<Arc<EntityFilter>>; Scope::ALL.len()],
+    /// For each filter, the chain divided into ranges of one group, or of files that it lacks.
+    spans: [Vec<Span>; Scope::ALL.len()],
     /// Where the data of each replaced shard starts.
     floors: BTreeMap<ShardId, Floor>,
     map: ShardMap,
     /// The erased entities, by shard.
     erased: Vec<Arc<Erased>>,
 }
+
+/// Indexes into a file set's chain, and the group of those files in a filter.
+type Span = (Range<usize>, Option<u64>);
 
 /// Two indexes into a file set's chain.
 #[derive(Clone, Copy)]
@@ -166,11 +169,18 @@ impl FileSet {
         let sealed = self.sealed.iter().cloned().map(Source::Sealed);
         self.chain = sealed.chain(self.live.iter().cloned().map(Source::Live)).collect();
         self.chain.sort_by_key(Source::first_segment);
-        let is_unfiltered = |at: &usize| match &self.chain[*at] {
-            Source::Live(_) => true,
-            Source::Sealed(sealed) => !sealed.is_filtered.load(Ordering::Relaxed),
-        };
-        self.unfiltered = (0..self.chain.len()).filter(is_unfiltered).collect();
+        self.spans = Scope::ALL.map(|scope| {
+            let group = |source: &Source| match source {
+                Source::Live(_) => None,
+                Source::Sealed(sealed) => sealed.filtered[scope as usize].group(),
+            };
+            let mut end = 0;
+            let span = |files: &[Source]| {
+                end += files.len();
+                (end - files.len()..end, group(&files[0]))
+            };
+            self.chain.chunk_by(|a, b| group(a) == group(b)).map(span).collect()
+        });
         self.floors.clear();
         for (at, source) in self.chain.iter().enumerate() {
             let Source::Sealed(sealed) = source else { continue };
@@ -211,12 +221,15 @@ impl FileSet {
         // Usually no shard has been replaced, so the hash is not needed.
         let valid = if self.floors.is_empty() { &self.chain } else { self.of(self.map.of(entity)) };
         let first = self.chain.len() - valid.len();
-        let (all, few) = match &self.filter {
-            Some(filter) if !filter.may_have(entity.hash64()) => (&[][..], &self.unfiltered[..]),
-            _ => (valid, &[][..]),
+        let hash = entity.hash64();
+        let may_have = move |scope: Scope, group| {
+            self.filters[scope as usize].as_ref().is_none_or(|it| it.may_have(hash, group))
         };
-        let few = few.iter().rev().take_while(move |at| **at >= first);
-        all.iter().rev().chain(few.map(|at| &self.chain[*at]))
+        let scope = if may_have(Scope::Log, 0) { Scope::Group } else { Scope::Log };
+        let spans = self.spans[scope as usize].iter().rev().take_while(move |it| it.0.end > first);
+        spans
+            .filter(move |(_, group)| group.is_none_or(|group| may_have(scope, group)))
+            .flat_map(move |(span, _)| self.chain[span.start.max(first)..span.end].iter().rev())
     }
 
     /// Returns whether a file after segment `after` replaces the shard, which makes its data in
@@ -514,9 +527,9 @@ pub(crate) struct Files {
 impl Files {
     /// Creates an empty set for a log with these shards.
     pub(crate) fn new(shards: impl Into<ShardMap>) -> Self {
-        let (sealed, live, chain, floors, erased) = Default::default();
-        let (map, filter, unfiltered) = (shards.into(), None, Vec::new());
-        let mut set = FileSet { sealed, live, chain, filter, unfiltered, floors, map, erased };
+        let (sealed, live, chain, filters, spans, floors, erased) = Default::default();
+        let map = shards.into();
+        let mut set = FileSet { sealed, live, chain, filters, spans, floors, map, erased };
         set.arrange();
         Self { current: RwLock::new(Arc::new(set)) }
     }

@@ -31,8 +31,10 @@ use crate::{
 
 /// Target size of each read, which bounds memory use regardless of file size.
 const READ_BYTES: u64 = 256 << 10;
-/// A segment is read in one piece if it has this many runs and at most that many bytes.
-const LOADED: (usize, u64) = (4096, 64 << 20);
+/// The number of runs from which a segment is read in one piece.
+const MANY_RUNS: usize = 4096;
+/// The size up to which it is.
+const MAX_LOADED_BYTES: u64 = 64 << 20;
 
 /// Fills a buffer from an offset in an input.
 type Read<'a> = &'a dyn Fn(u64, &mut [u8]) -> io::Result<()>;
@@ -249,7 +251,7 @@ fn load(live: &Live) -> Vec<u8> {
         let runs = index.entities.values().flat_map(|known| &known.runs);
         runs.fold((0, 0), |(runs, end), run| (runs + 1, end.max(run.offset + u64::from(run.len))))
     });
-    if runs < LOADED.0 || end > LOADED.1 {
+    if runs < MANY_RUNS || end > MAX_LOADED_BYTES {
         return Vec::new();
     }
     let mut bytes = vec![0; end as usize];

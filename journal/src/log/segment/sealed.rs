@@ -35,6 +35,7 @@ use std::{
 };
 
 use super::{
+    entity_filter::{Filtered, Scope},
     event_index::{
         stored::{StoredIndex, decode_root},
         time_key,
@@ -64,6 +65,9 @@ use crate::{
     },
 };
 
+/// The rows of a directory page: hashes and `Entity` frame offsets.
+type Rows = Vec<(u64, u64)>;
+
 /// A sealed file, open for reading.
 pub(crate) struct Sealed {
     pub path: PathBuf,
@@ -81,11 +85,8 @@ pub(crate) struct Sealed {
     pub dead: AtomicU64,
     /// Whether `dead` includes deletions from before the file was opened.
     pub counted: AtomicBool,
-    /// Whether the file's entities are in the [filter](super::file_set::FileSet::filter) of the
-    /// current set. It changes only together with that set.
-    pub is_filtered: AtomicBool,
-    /// Whether there has been an attempt to add them.
-    pub is_filter_tried: AtomicBool,
+    /// The file's place in each of the current set's filters, by [scope](Scope).
+    pub filtered: [Filtered; Scope::ALL.len()],
     /// The same as `file`, if the file is [tiered](super::tier). `len` is then its local part's.
     pub objects: Option<Arc<Objects>>,
     /// The key of the newest event's time, once it has been read.
@@ -148,8 +149,7 @@ impl Sealed {
             master: None,
             dead: AtomicU64::new(0),
             counted: AtomicBool::new(false),
-            is_filtered: AtomicBool::new(false),
-            is_filter_tried: AtomicBool::new(false),
+            filtered: Default::default(),
             objects: None,
             newest: OnceLock::new(),
         };
@@ -239,9 +239,11 @@ impl Sealed {
         if !self.may_contain(hash, access)? {
             return Ok(None);
         }
-        let Some(mut page) = self.first_page_reaching(hash, access)? else { return Ok(None) };
+        let Some((mut page, mut rows)) = self.search(hash, access)? else { return Ok(None) };
         loop {
-            let rows = self.page(page, access)?;
+            if rows.is_empty() {
+                rows = self.page(page, access)?;
+            }
             for (_, offset) in rows.iter().filter(|(row, _)| *row == hash) {
                 let (id, index) = self.entity_at(*offset, access)?;
                 if id == *entity {
@@ -252,6 +254,7 @@ impl Sealed {
             if page == self.trailer.pages || rows.last().is_some_and(|(row, _)| *row > hash) {
                 return Ok(None);
             }
+            rows.clear();
         }
     }
 
@@ -280,6 +283,11 @@ impl Sealed {
         hash: u64,
         access: ReadMode,
     ) -> Result<Option<u64>, ReadMiss> {
+        Ok(self.search(hash, access)?.map(|(page, _)| page))
+    }
+
+    /// Finds that page, with its rows if the search has read them last.
+    fn search(&self, hash: u64, access: ReadMode) -> Result<Option<(u64, Rows)>, ReadMiss> {
         // Invariant: the page is in `low..=high`.
         let (mut low, mut high) = (0, self.trailer.pages);
         let mut guess = page_of(hash, high);
@@ -294,7 +302,7 @@ impl Sealed {
             if *last < hash {
                 low = guess + 1;
             } else if *first < hash || guess == low {
-                return Ok(Some(guess));
+                return Ok(Some((guess, rows)));
             } else {
                 high = guess;
             }
@@ -306,11 +314,11 @@ impl Sealed {
                 _ => high - 1,
             };
         }
-        Ok((low < self.trailer.pages).then_some(low))
+        Ok((low < self.trailer.pages).then_some((low, Rows::new())))
     }
 
-    /// Reads the rows of a directory page: hashes and `Entity` frame offsets.
-    pub(crate) fn page(&self, page: u64, access: ReadMode) -> Result<Vec<(u64, u64)>, ReadMiss> {
+    /// Reads the rows of a directory page.
+    pub(crate) fn page(&self, page: u64, access: ReadMode) -> Result<Rows, ReadMiss> {
         let offset = self.trailer.directory + page * PAGE_BYTES as u64;
         self.frame((offset, PAGE_BYTES), Kind::Directory, access, decode_page)
     }

@@ -609,6 +609,19 @@ async fn new_entities_are_looked_up_without_reading_the_files() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn stored_entities_are_looked_up_without_reading_all_newer_files() {
+    let disk = CrashDisk::default();
+    let log = log_with_files(&disk, 200, 2).await;
+    let before = disk.reads();
+    for n in 0..400 {
+        let events = log.replay(&order(n)).await.unwrap();
+        assert_eq!(events.len(), 1, "entity {n}");
+    }
+    let reads = (disk.reads() - before) / 400;
+    assert!((1..20).contains(&reads), "{reads} reads for each entity among 200 files");
+}
+
+#[tokio::test(start_paused = true)]
 async fn many_entities_are_sealed_and_searched_for_erasures_with_few_reads() {
     const ENTITIES: u64 = 20_000;
     let disk = CrashDisk::default();

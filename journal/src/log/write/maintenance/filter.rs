@@ -1,47 +1,64 @@
-//! Keeping the [`EntityFilter`] up to date with the sealed files.
+//! Keeping each [`EntityFilter`] up to date with the sealed files.
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use super::Maintenance;
-use crate::log::segment::{entity_filter::EntityFilter, sealed::Sealed};
+use crate::log::segment::{
+    entity_filter::{EntityFilter, Scope},
+    read_mode::ReadMode,
+};
 
-/// The number of sealed files from which a log has the filter.
-const MIN_FILES: usize = 4;
+/// The number of steps in which the files are added after a start.
+const CHANGES: usize = 128;
 
 impl Maintenance {
-    /// Adds one file to the filter, and returns whether any was due. Lookups keep reading a file
-    /// that could not be added.
-    pub(super) fn filter_file(&self) -> bool {
+    /// Adds some files to a filter, and returns whether any was due.
+    pub(super) fn filter_files(&self) -> bool {
+        Scope::ALL.into_iter().any(|scope| self.extend_filter(scope))
+    }
+
+    /// Lookups keep reading a file that could not be added.
+    fn extend_filter(&self, scope: Scope) -> bool {
         let set = self.shared.files.now();
-        if set.sealed.len() < MIN_FILES || self.shared.is_stopped() {
+        if set.sealed.len() < scope.min_files() || self.shared.is_stopped() {
             return false;
         }
-        let Some(new) = set.sealed.iter().find(|it| !it.is_filter_tried.swap(true, Relaxed)) else {
+        let (all, place) =
+            (0..set.sealed.len(), |at: &usize| &set.sealed[*at].filtered[scope as usize]);
+        let new = all.clone().filter(|at| !place(at).is_tried.swap(true, Relaxed));
+        // Each change of the set takes time in proportion to all files.
+        let mut files = Vec::from_iter(new.take(all.len().div_ceil(CHANGES)));
+        if files.is_empty() {
             return false;
-        };
-        let mut files: Vec<&Arc<Sealed>> = vec![new];
-        let filter = match &set.filter {
-            None => Arc::new(EntityFilter::new(new.trailer.entities)),
-            Some(filter) => filter.grown(new.trailer.entities).map_or_else(
+        }
+        let entities = files.iter().map(|at| set.sealed[*at].trailer.entities).sum();
+        let filter = match &set.filters[scope as usize] {
+            None => Arc::new(EntityFilter::new(entities)),
+            Some(filter) => filter.grown(entities).map_or_else(
                 || filter.clone(),
                 |larger| {
-                    files.extend(set.sealed.iter().filter(|it| it.is_filtered.load(Relaxed)));
+                    files.extend(all.filter(|at| place(at).group().is_some()));
                     Arc::new(larger)
                 },
             ),
         };
         let is_stopped = self.paced();
-        let add = |sealed: &&Arc<Sealed>| {
+        let add = |at: &usize| {
             // A larger filter can take minutes. A failed seal is retried afterwards.
             if files.len() > 1 {
                 let _ = self.seal_due();
             }
-            filter.add_file(sealed, &is_stopped).is_ok()
+            let (sealed, group) = (&set.sealed[*at], scope.group(*at));
+            for page in 0..sealed.trailer.pages {
+                let rows = (!is_stopped()).then(|| sealed.page(page, ReadMode::Blocking))?.ok()?;
+                rows.into_iter().for_each(|(hash, _)| filter.add(hash, group));
+            }
+            Some(group)
         };
-        let added: Vec<bool> = files.iter().map(add).collect();
+        let groups = Vec::from_iter(files.iter().map(add));
         self.shared.files.change(|set| {
-            files.iter().zip(added).for_each(|(it, added)| it.is_filtered.store(added, Relaxed));
-            set.filter = Some(filter);
+            files.iter().zip(groups).for_each(|(at, group)| place(at).set_group(group));
+            set.filters[scope as usize] = Some(filter);
         });
         true
     }

@@ -151,7 +151,7 @@ impl Maintenance {
         loop {
             let spare = self.prepare();
             let mut sealed = self.seal_all();
-            while self.filter_file() || self.count_dead() {
+            while self.filter_files() || self.count_dead() {
                 sealed = sealed.and_then(|()| self.seal_all());
             }
             if self.shared.is_stopped() {
