@@ -2,7 +2,8 @@
 //!
 //! The budget watches the resident memory of the process, so it covers states, request ids, indexes
 //! and the application alike. An allocator reuses freed memory but may never return it, so the
-//! budget reacts to growth rather than to the level alone.
+//! budget reacts to growth rather than to the level alone. If the application has always used more
+//! than half of the limit, the budget applies to twice the remainder.
 
 use std::sync::{
     Mutex,
@@ -11,7 +12,7 @@ use std::sync::{
 
 use duractor_journal::env::{Memory, Offload};
 
-use crate::support::locks::lock;
+use crate::{entity::error::AskError, support::locks::lock};
 
 const SAMPLE_INTERVAL_MS: u64 = 50;
 /// How long after the last growth the number of entities may rise again, and commands are accepted.
@@ -32,9 +33,13 @@ const FEW: usize = 64;
 /// A change to the number of entities that each kind may have in memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Resize {
+    /// Allow a few more.
     Grow,
+    /// Allow as many as now, and at least a few.
     Keep,
+    /// Passivate a quarter.
     Shrink,
+    /// Passivate all.
     Empty,
 }
 
@@ -54,6 +59,8 @@ impl Resize {
 pub(crate) struct MemoryBudget {
     /// The configured limit, or 0 for that of the process.
     limit: AtomicU64,
+    /// The most memory that has been free at any time.
+    most_free: AtomicU64,
     next_sample_ms: AtomicU64,
     is_full: AtomicBool,
     /// Set while the memory is short.
@@ -72,8 +79,12 @@ impl MemoryBudget {
         self.limit.store(bytes, Relaxed);
     }
 
-    /// Returns whether callers' commands are rejected.
-    pub(crate) fn is_full(&self) -> bool {
+    /// Fails while callers' commands are rejected.
+    pub(crate) fn admit(&self) -> Result<(), AskError> {
+        if self.is_full() { Err(AskError::NodeBusy { open: 0 }) } else { Ok(()) }
+    }
+
+    fn is_full(&self) -> bool {
         self.is_full.load(Relaxed)
     }
 
@@ -83,7 +94,10 @@ impl MemoryBudget {
         self.next_sample_ms.fetch_update(Relaxed, Relaxed, is_due).ok()?;
         let Memory { used, limit } = process.memory()?;
         let limit = Some(self.limit.load(Relaxed)).filter(|it| *it > 0).unwrap_or(limit);
-        let share = used.saturating_mul(1000) / limit.max(1);
+        let free = limit.saturating_sub(used);
+        let most_free = self.most_free.fetch_max(free, Relaxed).max(free);
+        let budget = most_free.saturating_mul(2).clamp(limit / 10, limit);
+        let share = used.saturating_sub(limit - budget).saturating_mul(1000) / budget.max(1);
         let is_exhausted = share >= EXHAUSTED;
 
         let mut growth = lock(&self.growth);

@@ -475,12 +475,6 @@ impl NodeContext {
         }
     }
 
-    /// Fails while the memory budget rejects commands.
-    pub(crate) fn admit_memory(&self) -> Result<(), AskError> {
-        self.check_memory();
-        if self.memory.is_full() { Err(AskError::NodeBusy { open: 0 }) } else { Ok(()) }
-    }
-
     /// Returns for how much longer a test has paused the periodic checks.
     pub(crate) fn polling_pause(&self) -> Duration {
         let until = self.polling_paused_until.load(SeqCst);

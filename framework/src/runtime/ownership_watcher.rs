@@ -198,12 +198,13 @@ impl OwnershipWatcher {
                 self.end_pause_after(shard, grace?);
                 None
             }
+            // The pause has outlasted its epoch, which must end before the next one begins.
+            Ownership::Mine { .. } if hold.is_paused() && grace.is_none() => {
+                self.change(shard, Ownership::Other { leader: None });
+                self.change(shard, ownership)
+            }
             Ownership::Mine { term } => {
-                if hold.is_paused() && grace.is_none() {
-                    self.change(shard, Ownership::Other { leader: None });
-                    return self.change(shard, ownership);
-                }
-                if !planted!(PauseOutlastsLapse) {
+                if hold.is_paused() && !planted!(PauseOutlastsLapse) {
                     hold.set_paused(false);
                 }
                 let ended = hold.mine(term).ok()?;

@@ -303,7 +303,9 @@ impl DynRegistry for EntityRegistry {
         if let Some(limit) = now.checked_sub(timeout) {
             while self.evict(limit, now) {}
         }
-        for _ in 0..self.excess().min(10 * EVICTIONS_AT_ONCE) {
+        // The memory budget can put millions of entities in excess at once.
+        let above_limit = self.active().saturating_sub(self.settings().active_limit);
+        for _ in 0..self.excess().min(above_limit.max(10 * EVICTIONS_AT_ONCE)) {
             self.evict_one(now);
         }
     }

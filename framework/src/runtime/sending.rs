@@ -68,8 +68,9 @@ impl Destination {
             let (reply, receiver) = oneshot::channel();
             let envelope = asked::<E, C>(command, std::mem::take(&mut self.options), reply);
             let offered = known.and_then(|()| self.offer(envelope, receiver));
-            let Self { kind, id, deadline, admitted, .. } = self;
+            let Self { kind, id, deadline, mut admitted, .. } = self;
             return Box::pin(async move {
+                admitted.iter_mut().for_each(Admitted::begin_waiting);
                 receive::<E, C>(wait(offered, &id, deadline).await, admitted, &kind)
             });
         };
@@ -86,6 +87,7 @@ impl Destination {
             routed.first = Some(routed.to.offer(envelope, receiver));
         }
         Box::pin(async move {
+            routed.to.admitted.iter_mut().for_each(Admitted::begin_waiting);
             receive::<E, C>(routed.run().await, routed.to.admitted.take(), &routed.to.kind)
         })
     }

@@ -28,6 +28,10 @@ const FLOOR: usize = 64;
 const SHORT_QUEUE: usize = 256;
 /// The number of commands per interval that pass any limit, in case the open ones are stuck.
 const PROBES: usize = 4;
+/// The share of its timeout after which the fastest command shows an overload, if the queue grows.
+const DELAYED: f64 = 0.1;
+/// The share after which it does so in any case.
+const NEARLY_EXPIRED: f64 = 0.75;
 /// The number of owners that have a limit of their own.
 const OWNERS: usize = 64;
 
@@ -98,6 +102,11 @@ impl LoadShedder {
 }
 
 impl Admitted {
+    /// Restarts the clock when the caller begins to wait. The reply may have arrived long before.
+    pub(crate) fn begin_waiting(&mut self) {
+        self.began = Instant::now();
+    }
+
     /// Closes the command. An early error says nothing about the queue.
     pub(crate) fn finish(mut self, is_success: bool) {
         self.is_success = is_success;
@@ -141,7 +150,7 @@ impl Queue {
         }
         let share = fastest.map_or(0.0, |(latency, timeout)| latency.div_duration_f64(timeout));
         if fastest.is_some() {
-            let is_growing = share >= 0.1 && self.open > before + before / 16;
+            let is_growing = share >= DELAYED && self.open > before + before / 16;
             self.growing = if is_growing { self.growing + 1 } else { 0 };
         }
         self.quiet = if has_rejected || self.limit.is_none() { 0 } else { self.quiet + 1 };
@@ -152,7 +161,8 @@ impl Queue {
         let has_drained = elapsed >= 2 * INTERVAL && self.open < FLOOR;
         let Some(limit) = self.limit.filter(|_| self.quiet < QUIET_INTERVALS && !has_drained)
         else {
-            let is_overloaded = self.open > SHORT_QUEUE && (self.growing >= 2 || share >= 0.75);
+            let is_overloaded =
+                self.open > SHORT_QUEUE && (self.growing >= 2 || share >= NEARLY_EXPIRED);
             return is_overloaded.then_some(fitting);
         };
         if !has_rejected {

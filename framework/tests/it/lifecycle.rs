@@ -794,6 +794,36 @@ async fn growing_memory_passivates_entities_and_then_rejects_commands() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn application_that_uses_most_of_the_memory_keeps_its_entities() {
+    let process = Arc::new(Process(Env::production(), AtomicU64::new(880)));
+    let env = Env { offload: process.clone(), ..Env::production() };
+    let node = World::new().builder().env(env).register(Account::default()).start().await.unwrap();
+    for key in 0..400 {
+        account(&node, &key.to_string()).ask(Add { by: 1 }).await.unwrap();
+    }
+    wait(1_100).await;
+    assert_eq!(active::<Account>(&node), 400);
+    process.1.store(980, Ordering::Relaxed);
+    wait(100).await;
+    assert_err!(account(&node, "0").ask(Get {}).await, AskError::NodeBusy { open: 0 });
+    finish(node).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn replies_that_are_awaited_late_are_no_overload() {
+    let node = World::new().start().await;
+    let send = |key: usize| account(&node, &key.to_string()).ask(Add { by: 1 }).into_future();
+    let mut replies = Vec::from_iter((0..400).map(send));
+    wait(4_500).await;
+    replies.pop().unwrap().await.unwrap();
+    replies.extend((0..100).map(send));
+    for reply in replies {
+        reply.await.unwrap();
+    }
+    finish(node).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn commands_that_all_time_out_make_the_node_reject_others_early() {
     let world = World::new();
     let node = world.start().await;

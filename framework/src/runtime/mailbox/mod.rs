@@ -433,11 +433,11 @@ impl Mailbox {
             shared.counters.counts().open().saturating_sub(shared.accepted_work.load(Relaxed));
         // Commands to system entities belong to commands that were already accepted, and rejecting
         // them would fail those.
-        let is_full = shared.memory.is_full();
-        if (open >= shared.max_open || is_full) && !is_reserved(self.kind.rules.entity.kind()) {
-            return Err(AskError::NodeBusy { open: if is_full { 0 } else { open } });
+        if is_reserved(self.kind.rules.entity.kind()) {
+            return Ok(());
         }
-        Ok(())
+        shared.memory.admit()?;
+        if open >= shared.max_open { Err(AskError::NodeBusy { open }) } else { Ok(()) }
     }
 
     /// Starts the next incarnation.

@@ -393,14 +393,16 @@ impl Transaction {
 /// Counts a transaction against the rate limits of its tenants. It is admitted as a whole, so that an
 /// overloaded tenant does not spend its rate on parts of transactions that then abort.
 fn admit(shared: &NodeContext, parts: &[Part]) -> Result<(), TransactionError> {
+    if let Some(first) = parts.first() {
+        // The coordinator would accept the transaction however short memory is.
+        shared.check_memory();
+        shared.memory.admit().map_err(|error| failed(first, error))?;
+    }
     for (at, part) in parts.iter().enumerate() {
         let is_of_tenant = |other: &&Part| other.entity.tenant() == part.entity.tenant();
         if !parts[..at].iter().any(|other| is_of_tenant(&other)) {
             let commands = parts.iter().filter(is_of_tenant).count() as u32;
-            // The coordinator would accept the transaction however short memory is.
-            let admitted =
-                shared.admit_memory().and_then(|()| shared.admit_caller(&part.entity, commands));
-            admitted.map_err(|error| failed(part, error))?;
+            shared.admit_caller(&part.entity, commands).map_err(|error| failed(part, error))?;
         }
     }
     Ok(())
