@@ -148,7 +148,7 @@ impl LogTier {
             Some(Swept::Held(count)) => format!(
                 "{count} objects that this node no longer needs are kept, because another data \
                  directory may need them; this happens after a copy, a move, an upgrade, the \
-                 removal of tier.url, or a reboot with a disk that has no world-wide id"
+                 removal of tier.url, or a reboot or a new mount of a disk without a world-wide id"
             ),
             _ if unowned.is_empty() || planted!(UnownedIgnored) => return None,
             _ => format!(

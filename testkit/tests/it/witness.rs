@@ -75,6 +75,28 @@ fn node_that_is_ready_can_take_over() {
     });
 }
 
+/// Cause: a node took its earlier incarnation for a third node. Consequence: it advised removing the
+/// witness, and did not wait for its seat. Fix: it counts nodes.
+#[test]
+fn replaced_node_is_no_third_node() {
+    passes(with_witness(2).shards(8), 2, async |world: World| {
+        until_protected(&world).await;
+        world.kill(2);
+        until_reported(&world, 1, "have only one copy").await;
+        count(&world, 1).await;
+        world.replace_disk(2);
+        world.restart(2);
+        let is_ready = async || {
+            assert!(!problems(&world, 2).contains("more than two nodes"));
+            world.node(2).is_some_and(|it| it.readiness().is_ok())
+        };
+        world.until("node 2 is ready", TIMEOUT, is_ready).await;
+        world.kill(1);
+        until_reported(&world, 2, "have only one copy").await;
+        world.restart(1);
+    });
+}
+
 #[test]
 fn node_with_a_full_disk_steps_aside_and_returns() {
     passes(with_witness(2).config("log.segment_bytes", "16384"), 1, async |world: World| {

@@ -129,10 +129,14 @@ impl Situation {
         let mut others: BTreeSet<Member> =
             groups.iter().flat_map(|it| &it.voters).copied().collect();
         others.remove(&shared.me);
-        let Some(peer) = others.pop_first() else { return Self::Other };
-        if !others.is_empty() {
+        // While a replaced node catches up, some groups still have its earlier incarnation.
+        let nodes = BTreeSet::from_iter(others.iter().chain([&shared.me]).map(|it| it.node));
+        if nodes.len() > 2 {
             return Self::Larger;
         }
+        let Some(peer) = others.pop_first().filter(|_| others.is_empty()) else {
+            return Self::Other;
+        };
         let pair = BTreeSet::from([shared.me, peer]);
         // The standing of a node that was alone may be from before it ended its claim.
         let is_unfit = shared.peer_standing().is_some_and(|(_, it)| it.is_unfit && !it.is_alone);

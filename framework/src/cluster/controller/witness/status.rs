@@ -30,15 +30,18 @@ impl Task {
         *lock(&shared.witness.status) =
             Some(WitnessStatus { single_copy: false, reachable: self.is_reachable, protected });
 
+        // A follower that catches up passes through earlier sizes of the cluster.
+        let is_single = shared.state().current().count() == 1 && shared.leads();
+        let is_pair = !matches!(situation, Situation::Larger) && !is_single;
         // Two nodes that both lack a seat still serve, so that they can start without the witness.
-        let is_pair =
-            !matches!(situation, Situation::Larger) && shared.state().current().count() != 1;
-        self.is_starting &=
-            is_pair && !protected && !self.is_alone() && shared.started.elapsed() < SEATING_GRACE;
+        self.is_starting &= !is_single
+            && !protected
+            && !self.is_alone()
+            && shared.started.elapsed() < SEATING_GRACE;
         let is_behind = shared.peer_standing().is_some_and(|(_, peer)| {
             is_pair && (peer.is_alone || (peer.is_in_sync && !self.is_in_sync()))
         });
-        let awaits_seat = self.is_starting || is_behind;
+        let awaits_seat = (is_pair && self.is_starting) || is_behind;
         shared.witness.awaits_seat.store(awaits_seat, Relaxed);
     }
 
