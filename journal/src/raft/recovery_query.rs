@@ -94,7 +94,10 @@ impl Rounds<'_> {
         let target = target.or_else(|| self.wait_or_skip(survey.as_ref()?));
         if let Some(target) = target {
             raise_term(replica, &ends, gap).await?;
-            self.has_skipped |= gap > 0;
+            if gap > 0 {
+                self.has_skipped = true;
+                report_end(replica).await?;
+            }
             replica.recovery.set_target(target);
         }
         self.voters = survey.map(|survey| survey.voters).unwrap_or_default();
@@ -103,7 +106,7 @@ impl Rounds<'_> {
 
     async fn ask_all(&self) -> Result<Ends, Fatal<Group>> {
         let replica = self.replica;
-        let own = report_end(replica).await?;
+        let own = log_end(replica).await?;
         let mut others = replica.recovery.contacts();
         others.extend(members(own.members.voter_ids()).union(&self.voters));
         others.remove(&replica.me());
@@ -195,7 +198,7 @@ async fn raise_term(replica: &Replica, ends: &Ends, gap: u64) -> Result<(), Fata
     Ok(())
 }
 
-/// Returns the [`log_end`] for a recovering replica.
+/// Returns the [`log_end`] for a recovery that may skip other voters, but not this one.
 pub(super) async fn report_end(replica: &Replica) -> Result<LogEnd, Fatal<Group>> {
     log_end(replica).await.inspect(|end| replica.recovery.report(end.last))
 }

@@ -275,6 +275,8 @@ async fn skipped_voter_refuses_a_checkpoint() {
     leader.maintain().await.expect("sealed");
     let state = leader.replica(SHARD).expect("runs").log.state();
     assert!(state.purged.is_some_and(|it| it.term == epoch.0), "{:?}", state.purged);
+    // Its own recovery does not make up for having been skipped.
+    tear(&nodes.disks[&2]);
     nodes.start(2).await;
     nodes.expect_two_histories(2).await;
 }
