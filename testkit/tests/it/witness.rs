@@ -75,10 +75,8 @@ fn node_that_is_ready_can_take_over() {
     });
 }
 
-/// Cause: a node took its earlier incarnation for a third node. Consequence: it advised removing the
-/// witness, and did not wait for its seat. Fix: it counts nodes.
 #[test]
-fn replaced_node_is_no_third_node() {
+fn replaced_node_that_is_ready_can_take_over() {
     passes(with_witness(2).shards(8), 2, async |world: World| {
         until_protected(&world).await;
         world.kill(2);

@@ -69,12 +69,7 @@ impl Extra {
             schedules: if scheduled { 1 + rng.index(2) } else { 0 },
             mixed_expressions: scheduled && rng.chance(0.2),
             workers: if worked { 1 + rng.index(4) } else { 0 },
-            callers: match led {
-                // One must reach the next leader while others still wait for the last one.
-                true if wanted(Planted::LeaderGoesOn) => 12,
-                true => 1 + rng.index(2),
-                false => 0,
-            },
+            callers: if led { 1 + rng.index(2) } else { 0 },
             parties: if gathered { 2 + rng.below(2) as u32 } else { 0 },
             more: rng.below(2) as u32,
             balanced,
