@@ -119,7 +119,7 @@ impl Drop for Admitted {
         let Queue { open, interval, .. } = &mut *lock(&self.queue);
         *open -= 1;
         interval.succeeded += usize::from(is_success);
-        if (is_success || latency >= self.timeout / 4 * 3)
+        if (is_success || latency.div_duration_f64(self.timeout) >= NEARLY_EXPIRED)
             && interval.fastest.is_none_or(|(fastest, _)| latency < fastest)
         {
             interval.fastest = Some((latency, self.timeout));

@@ -16,35 +16,35 @@ const PER_BLOCK: u64 = 21;
 /// The most blocks, which take 256 MiB. Beyond 88 million entities, false positives increase.
 const MAX_BLOCKS: u64 = 4 << 20;
 
-/// The number of files that share a key in the filter of [`Scope::Group`].
-const FILES_PER_GROUP: u64 = 16;
+/// The number of files that share a key in the filter of [`Scope::Cohort`].
+const FILES_PER_COHORT: u64 = 16;
 
 /// What a filter tells about an entity.
 #[derive(Clone, Copy)]
 pub(crate) enum Scope {
     /// Whether any file has it.
     Log,
-    /// Whether a certain group of files has it. This filter has an entry for each such group, so it
-    /// can fill up much sooner.
-    Group,
+    /// Whether a certain cohort of consecutive files has it. This filter has an entry for each such
+    /// cohort, so it can fill up much sooner.
+    Cohort,
 }
 
 impl Scope {
-    pub(crate) const ALL: [Self; 2] = [Self::Log, Self::Group];
+    pub(crate) const ALL: [Self; 2] = [Self::Log, Self::Cohort];
 
     /// Returns the number of sealed files from which a log has the filter.
     pub(crate) fn min_files(self) -> usize {
         match self {
             Self::Log => 4,
-            Self::Group => 3 * FILES_PER_GROUP as usize,
+            Self::Cohort => 3 * FILES_PER_COHORT as usize,
         }
     }
 
-    /// Returns the group of the file that has `older` files before it when it is added.
-    pub(crate) fn group(self, older: usize) -> u64 {
+    /// Returns the cohort of the file that has `older` files before it when it is added.
+    pub(crate) fn cohort(self, older: usize) -> u64 {
         match self {
             Self::Log => 0,
-            Self::Group => older as u64 / FILES_PER_GROUP,
+            Self::Cohort => older as u64 / FILES_PER_COHORT,
         }
     }
 }
@@ -52,20 +52,20 @@ impl Scope {
 /// A file's place in a filter.
 #[derive(Default)]
 pub(crate) struct Filtered {
-    /// One more than the file's group, or 0. It changes only together with the file set.
-    group: AtomicU64,
+    /// One more than the file's cohort, or 0. It changes only together with the file set.
+    cohort: AtomicU64,
     /// Whether there has been an attempt to add the file.
     pub is_tried: AtomicBool,
 }
 
 impl Filtered {
-    /// Returns the group under which the filter has the file's entities, if it has them.
-    pub(crate) fn group(&self) -> Option<u64> {
-        self.group.load(Relaxed).checked_sub(1)
+    /// Returns the cohort under which the filter has the file's entities, if it has them.
+    pub(crate) fn cohort(&self) -> Option<u64> {
+        self.cohort.load(Relaxed).checked_sub(1)
     }
 
-    pub(crate) fn set_group(&self, group: Option<u64>) {
-        self.group.store(group.map_or(0, |it| it + 1), Relaxed);
+    pub(crate) fn set_cohort(&self, cohort: Option<u64>) {
+        self.cohort.store(cohort.map_or(0, |it| it + 1), Relaxed);
     }
 }
 
@@ -91,21 +91,21 @@ impl EntityFilter {
         (entities > blocks * PER_BLOCK && blocks < MAX_BLOCKS).then(|| Self::new(entities))
     }
 
-    fn bits(&self, hash: u64, group: u64) -> impl Iterator<Item = (&AtomicU64, u64)> {
+    fn bits(&self, hash: u64, cohort: u64) -> impl Iterator<Item = (&AtomicU64, u64)> {
         // The hashes of one shard share some of their bits.
-        let mixed = xxh3_128_with_seed(&hash.to_le_bytes(), group);
+        let mixed = xxh3_128_with_seed(&hash.to_le_bytes(), cohort);
         let block = &self.blocks[page_of((mixed >> 64) as u64, self.blocks.len() as u64) as usize];
         block.iter().zip((mixed as u64).to_le_bytes().map(|byte| 1 << (byte % 64)))
     }
 
-    /// Returns whether an entity may have been added to a group. There are no false negatives.
-    pub(crate) fn may_have(&self, hash: u64, group: u64) -> bool {
-        self.bits(hash, group).all(|(word, bit)| word.load(Relaxed) & bit != 0)
+    /// Returns whether an entity may have been added to a cohort. There are no false negatives.
+    pub(crate) fn may_have(&self, hash: u64, cohort: u64) -> bool {
+        self.bits(hash, cohort).all(|(word, bit)| word.load(Relaxed) & bit != 0)
     }
 
-    pub(crate) fn add(&self, hash: u64, group: u64) {
-        if !self.may_have(hash, group) {
-            self.bits(hash, group).for_each(|(word, bit)| _ = word.fetch_or(bit, Relaxed));
+    pub(crate) fn add(&self, hash: u64, cohort: u64) {
+        if !self.may_have(hash, cohort) {
+            self.bits(hash, cohort).for_each(|(word, bit)| _ = word.fetch_or(bit, Relaxed));
             self.entities.fetch_add(1, Relaxed);
         }
     }

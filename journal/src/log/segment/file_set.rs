@@ -140,7 +140,7 @@ pub(crate) struct FileSet {
     chain: Vec<Source>,
     /// The filters over the entities of the [marked](Sealed::filtered) files, by [`Scope`].
     pub filters: [Option<Arc<EntityFilter>>; Scope::ALL.len()],
-    /// For each filter, the chain divided into ranges of one group, or of files that it lacks.
+    /// For each filter, the chain divided into ranges of one cohort, or of files that it lacks.
     spans: [Vec<Span>; Scope::ALL.len()],
     /// Where the data of each replaced shard starts.
     floors: BTreeMap<ShardId, Floor>,
@@ -149,7 +149,7 @@ pub(crate) struct FileSet {
     erased: Vec<Arc<Erased>>,
 }
 
-/// Indexes into a file set's chain, and the group of those files in a filter.
+/// Indexes into a file set's chain, and the cohort of those files in a filter.
 type Span = (Range<usize>, Option<u64>);
 
 /// Two indexes into a file set's chain.
@@ -170,16 +170,16 @@ impl FileSet {
         self.chain = sealed.chain(self.live.iter().cloned().map(Source::Live)).collect();
         self.chain.sort_by_key(Source::first_segment);
         self.spans = Scope::ALL.map(|scope| {
-            let group = |source: &Source| match source {
+            let cohort = |source: &Source| match source {
                 Source::Live(_) => None,
-                Source::Sealed(sealed) => sealed.filtered[scope as usize].group(),
+                Source::Sealed(sealed) => sealed.filtered[scope as usize].cohort(),
             };
             let mut end = 0;
             let span = |files: &[Source]| {
                 end += files.len();
-                (end - files.len()..end, group(&files[0]))
+                (end - files.len()..end, cohort(&files[0]))
             };
-            self.chain.chunk_by(|a, b| group(a) == group(b)).map(span).collect()
+            self.chain.chunk_by(|a, b| cohort(a) == cohort(b)).map(span).collect()
         });
         self.floors.clear();
         for (at, source) in self.chain.iter().enumerate() {
@@ -222,13 +222,13 @@ impl FileSet {
         let valid = if self.floors.is_empty() { &self.chain } else { self.of(self.map.of(entity)) };
         let first = self.chain.len() - valid.len();
         let hash = entity.hash64();
-        let may_have = move |scope: Scope, group| {
-            self.filters[scope as usize].as_ref().is_none_or(|it| it.may_have(hash, group))
+        let may_have = move |scope: Scope, cohort| {
+            self.filters[scope as usize].as_ref().is_none_or(|it| it.may_have(hash, cohort))
         };
-        let scope = if may_have(Scope::Log, 0) { Scope::Group } else { Scope::Log };
+        let scope = if may_have(Scope::Log, 0) { Scope::Cohort } else { Scope::Log };
         let spans = self.spans[scope as usize].iter().rev().take_while(move |it| it.0.end > first);
         spans
-            .filter(move |(_, group)| group.is_none_or(|group| may_have(scope, group)))
+            .filter(move |(_, cohort)| cohort.is_none_or(|cohort| may_have(scope, cohort)))
             .flat_map(move |(span, _)| self.chain[span.start.max(first)..span.end].iter().rev())
     }
 

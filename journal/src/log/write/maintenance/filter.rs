@@ -37,7 +37,7 @@ impl Maintenance {
             Some(filter) => filter.grown(entities).map_or_else(
                 || filter.clone(),
                 |larger| {
-                    files.extend(all.filter(|at| place(at).group().is_some()));
+                    files.extend(all.filter(|at| place(at).cohort().is_some()));
                     Arc::new(larger)
                 },
             ),
@@ -48,16 +48,16 @@ impl Maintenance {
             if files.len() > 1 {
                 let _ = self.seal_due();
             }
-            let (sealed, group) = (&set.sealed[*at], scope.group(*at));
+            let (sealed, cohort) = (&set.sealed[*at], scope.cohort(*at));
             for page in 0..sealed.trailer.pages {
                 let rows = (!is_stopped()).then(|| sealed.page(page, ReadMode::Blocking))?.ok()?;
-                rows.into_iter().for_each(|(hash, _)| filter.add(hash, group));
+                rows.into_iter().for_each(|(hash, _)| filter.add(hash, cohort));
             }
-            Some(group)
+            Some(cohort)
         };
-        let groups = Vec::from_iter(files.iter().map(add));
+        let cohorts = Vec::from_iter(files.iter().map(add));
         self.shared.files.change(|set| {
-            files.iter().zip(groups).for_each(|(at, group)| place(at).set_group(group));
+            files.iter().zip(cohorts).for_each(|(at, cohort)| place(at).set_cohort(cohort));
             set.filters[scope as usize] = Some(filter);
         });
         true
