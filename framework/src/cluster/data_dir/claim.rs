@@ -10,7 +10,7 @@ use super::{
     files::{if_found, read_file},
     identity::{Identity, parse_format, write_atomically},
 };
-use crate::cluster::model::error::ClusterError;
+use crate::cluster::model::error::{ClusterError, file_error};
 
 const FILE: &str = "WITNESS";
 /// The only format so far.
@@ -52,8 +52,8 @@ impl Claim {
         identity: &Identity,
     ) -> Result<Option<Self>, ClusterError> {
         let path = dir.join("log").join(FILE);
-        let bytes = read_file(disk, &path).map_err(|error| error.to_string());
-        let read = bytes.and_then(|bytes| bytes.as_deref().map(parse).transpose());
+        let bytes = read_file(disk, &path).map_err(|error| file_error(&path, &error))?;
+        let read = bytes.as_deref().map(parse).transpose();
         let warn = |reason: &String| {
             tracing::warn!(path = %path.display(), reason, "cannot read the claim to the witness");
         };
@@ -62,8 +62,9 @@ impl Claim {
         let claim = read.inspect_err(warn).ok().flatten().filter(is_own);
         if identity.is_alone && claim.is_none_or(|it| it.granted.is_none()) {
             let reason = "it is missing or damaged, so this node cannot prove that it may continue \
-                          alone. Stop the other node. Then run `duractor force-new-cluster` on the \
-                          directory of the node that accepted writes last, and empty the other one";
+                          alone. Each node may have writes that the other lacks. Stop both, copy \
+                          their directories, and compare the output of `duractor dump`. Then run \
+                          `duractor force-new-cluster` on the directory to keep";
             return Err(ClusterError::File { path, reason: reason.into() });
         }
         Ok(claim)

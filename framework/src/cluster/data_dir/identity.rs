@@ -29,8 +29,9 @@ const FILE: &str = "identity";
 const LOG_ID: &str = "log-id";
 /// The prefix of the files that a restore can leave if it dies before it has marked the directory.
 pub(super) const RESTORE_LEFTOVER: &str = "restore-state.";
-/// The newest format. Every format from 1 up to this one is read.
-const FORMAT: u32 = 1;
+/// The newest format. Every format from 1 up to this one is read. Format 2 adds `is_alone`, and is
+/// written only while that is set.
+const FORMAT: u32 = 2;
 
 /// A node's progress toward membership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,8 +69,7 @@ pub(crate) struct Identity {
     pub(crate) stage: Stage,
     /// The other known members and their addresses, which are dialled after a restart.
     pub(crate) peers: Vec<(Member, String)>,
-    /// Whether the node has a granted [claim](super::claim), without which it must not start. Earlier
-    /// releases reject this field.
+    /// Whether the node has a granted [claim](super::claim), without which it must not start.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_alone: bool,
 }
@@ -79,7 +79,7 @@ impl Identity {
     #[must_use]
     pub(crate) fn new(config: &Config, cluster_id: u64, incarnation: u32, stage: Stage) -> Self {
         Self {
-            format: FORMAT,
+            format: 1,
             cluster_id,
             cluster: config.cluster.name.clone(),
             node: config.node.number,
@@ -123,7 +123,8 @@ impl Identity {
     /// Returns [`ClusterError::File`]. The directory then has either the old or the new identity.
     pub(crate) fn write(&self, disk: &dyn Disk, dir: &Path) -> Result<(), ClusterError> {
         let write = || {
-            let line = serde_json::to_string(self)?;
+            let format = if self.is_alone { FORMAT } else { 1 };
+            let line = serde_json::to_string(&Self { format, ..self.clone() })?;
             create_dir_durably(disk, dir)?;
             write_atomically(disk, dir, FILE, &line)
         };
@@ -350,7 +351,7 @@ mod tests {
             "\ncrc32c 5f989b0e\n",
         );
         let identity = Identity {
-            format: FORMAT,
+            format: 1,
             cluster_id: 7,
             cluster: "shop".into(),
             node: 2,
@@ -366,7 +367,12 @@ mod tests {
         assert_eq!(stored("identity"), golden);
         assert_eq!(parse(golden.as_bytes()), Ok(identity.clone()));
         let alone = Identity { is_alone: true, ..identity };
-        assert_eq!(parse(include_bytes!("identity-alone.txt")), Ok(alone));
+        alone.write(&StdDisk, dir.path()).expect("writes");
+        assert_eq!(stored("identity"), include_str!("identity-2.txt"));
+        let read = parse(include_bytes!("identity-2.txt")).expect("reads");
+        assert_eq!(read, Identity { format: 2, ..alone });
+        Identity { is_alone: false, ..read }.write(&StdDisk, dir.path()).expect("writes");
+        assert_eq!(stored("identity"), golden);
 
         write_log_id(&StdDisk, dir.path(), 300).expect("writes");
         assert_eq!(stored("log-id"), "300\ncrc32c 6b01bea5\n");
