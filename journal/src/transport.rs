@@ -156,7 +156,8 @@ impl ProtocolVersion {
     pub const V5: Self = Self(5);
     /// Adds the frame that has several routed commands and replies, and compressed records.
     pub const V6: Self = Self(6);
-    /// Adds ordered commands, and the messages that say whether a node listens for them.
+    /// Adds ordered commands, the messages that say whether a node listens for them, and those that
+    /// report a node's standing with its witness and announce that absent voters are skipped.
     pub const V7: Self = Self(7);
     /// The highest version that this release supports.
     pub const CURRENT: Self = Self::V7;

@@ -5,17 +5,23 @@
 //! behind. The engine does not compare entries that it has committed, so the replica that was absent
 //! would acknowledge that leader's entries and keep different ones.
 
+use std::time::Duration;
+
 use openraft::{errors::Fatal, raft::VoteRequest};
+use tokio::time::sleep;
 
 use super::{
     members::SKIPPED_TERMS,
-    recovery::{TERM_GAP, two_histories},
+    recovery::{MIN_TERM_GAP, two_histories},
     recovery_query::{NO_CANDIDATE, call_timeout, log_end},
     replica::Replica,
     types::{Group, RaftVote, decode_vote, to_log_id},
     wire::{Call, Response},
 };
 use crate::{log::format::entry::LogId, transport::Member};
+
+/// The interval between attempts to store a refusal, as on a full disk.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How a leader's request contradicts what a replica has stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,9 +72,9 @@ pub(super) fn find_in_checkpoint(
 
 /// Returns whether the group skipped this voter between its `last` entry and a leader's `later` one.
 fn was_skipped(replica: &Replica, last: LogId, later: LogId) -> bool {
-    // The voter's own terms shorten the gap. A forced or restored cluster leaves a larger one.
-    (TERM_GAP / 2..SKIPPED_TERMS).contains(&later.term.saturating_sub(last.term))
-        && !replica.recovery.has_reported(to_log_id(last))
+    // A forced or restored cluster leaves a larger gap.
+    (MIN_TERM_GAP..SKIPPED_TERMS).contains(&later.term.saturating_sub(last.term))
+        && !replica.recovery.is_counted(to_log_id(last))
         && replica.metrics().membership_config.voter_ids().any(|id| id == replica.me().to_u64())
 }
 
@@ -99,8 +105,10 @@ pub(super) async fn refuses(
     }
     tracing::error!(shard = shard.0, "{}", two_histories(leader));
     replica.recovery.diverge(leader);
-    if let Err(error) = replica.log.set_diverged_from(Some(leader.to_u64())).await {
+    while let Err(error) = replica.log.set_diverged_from(Some(leader.to_u64())).await {
+        replica.log.check_open().or(Err(Fatal::Stopped))?;
         tracing::error!(shard = shard.0, %error, "cannot record that the shard has two histories");
+        sleep(RETRY_INTERVAL).await;
     }
     Ok(true)
 }

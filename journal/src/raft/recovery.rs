@@ -29,6 +29,8 @@ use crate::transport::Member;
 /// How many terms a replica leaves out when it skips absent voters. They may have led terms that it
 /// has forgotten, and they recognize the gap if they return.
 pub(super) const TERM_GAP: u64 = 1 << 12;
+/// The least that a skipped voter sees of that gap, which its own terms shorten.
+pub(super) const MIN_TERM_GAP: u64 = TERM_GAP / 2;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
@@ -51,15 +53,15 @@ struct State {
     contacts: BTreeSet<Member>,
     waiting_for: BTreeSet<Member>,
     skip_absent: bool,
-    /// The end of the log when a recovering replica last asked for it.
-    reported: Option<RaftLogId>,
+    /// The end of the log when a replica that skips other voters last counted it.
+    counted: Option<RaftLogId>,
 }
 
 impl Recovery {
     pub(super) fn new(needed: bool) -> Self {
         let phase = if needed { Phase::Asking } else { Phase::Done };
         let (contacts, waiting_for) = Default::default();
-        let state = State { phase, contacts, waiting_for, skip_absent: false, reported: None };
+        let state = State { phase, contacts, waiting_for, skip_absent: false, counted: None };
         Self { state: Mutex::new(state), woken: Notify::new() }
     }
 
@@ -127,14 +129,13 @@ impl Recovery {
         Some(leader)
     }
 
-    /// Records that a recovering replica knows where this log ends.
-    pub(super) fn report(&self, last: Option<RaftLogId>) {
-        lock(&self.state).reported = last;
+    /// Records that a replica that skips other voters has counted this log up to `last`.
+    pub(super) fn count(&self, last: Option<RaftLogId>) {
+        lock(&self.state).counted = last;
     }
 
-    /// Returns whether a recovery has taken the log up to `last` into account.
-    pub(super) fn has_reported(&self, last: RaftLogId) -> bool {
-        lock(&self.state).reported >= Some(last)
+    pub(super) fn is_counted(&self, last: RaftLogId) -> bool {
+        lock(&self.state).counted >= Some(last)
     }
 
     pub(super) fn contacts(&self) -> BTreeSet<Member> {

@@ -20,7 +20,7 @@ use openraft::{
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    recovery::{Survey, TERM_GAP},
+    recovery::{MIN_TERM_GAP, Survey, TERM_GAP},
     replica::Replica,
     types::{Group, RaftLogId, RaftMembership, RaftVote, members, to_log_id},
     wire::{Call, LogEnd, Response},
@@ -92,12 +92,11 @@ impl Rounds<'_> {
         };
         let gap = if target.is_some() || self.has_skipped { 0 } else { TERM_GAP };
         let target = target.or_else(|| self.wait_or_skip(survey.as_ref()?));
-        if let Some(target) = target {
+        if let Some(target) = target
+            && (gap == 0 || announce_skip(replica, &ends, target).await?)
+        {
             raise_term(replica, &ends, gap).await?;
-            if gap > 0 {
-                self.has_skipped = true;
-                report_end(replica).await?;
-            }
+            self.has_skipped |= gap > 0;
             replica.recovery.set_target(target);
         }
         self.voters = survey.map(|survey| survey.voters).unwrap_or_default();
@@ -198,9 +197,33 @@ async fn raise_term(replica: &Replica, ends: &Ends, gap: u64) -> Result<(), Fata
     Ok(())
 }
 
-/// Returns the [`log_end`] for a recovery that may skip other voters, but not this one.
-pub(super) async fn report_end(replica: &Replica) -> Result<LogEnd, Fatal<Group>> {
-    log_end(replica).await.inspect(|end| replica.recovery.report(end.last))
+/// Tells the replicas that have responded that the coming gap in the terms does not skip them.
+/// Returns whether all of them have confirmed that.
+async fn announce_skip(
+    replica: &Replica,
+    ends: &Ends,
+    target: Option<RaftLogId>,
+) -> Result<bool, Fatal<Group>> {
+    record_counted(replica, target).await?;
+    let (peers, call) = (&replica.peers, Call::Counted(target));
+    let others = ends.keys().filter(|to| **to != replica.me());
+    let calls = others
+        .filter(|to| peers.version(**to) >= ProtocolVersion::V7)
+        .map(|to| peers.call(*to, replica.shard, &call, call_timeout(replica)));
+    Ok(join_all(calls).await.iter().all(|it| matches!(it, Ok(Response::Done))))
+}
+
+/// Records that a recovery has counted this replica's log, unless an earlier one has skipped it.
+pub(super) async fn record_counted(
+    replica: &Replica,
+    target: Option<RaftLogId>,
+) -> Result<(), Fatal<Group>> {
+    let last = log_end(replica).await?.last;
+    let term = |id: Option<RaftLogId>| id.map_or(0, |it| it.leader_id.term);
+    if term(target) < term(last) + MIN_TERM_GAP {
+        replica.recovery.count(last);
+    }
+    Ok(())
 }
 
 /// Returns the replica's vote, last entry and membership, whether or not they are durable yet.

@@ -126,7 +126,7 @@ impl GroupLog {
     /// Durably records or forgets that leader.
     pub(crate) async fn set_diverged_from(&self, leader: Option<u64>) -> Result<(), JournalError> {
         let known = std::mem::replace(&mut self.group.replica().diverged_from, leader);
-        if known.is_some() == leader.is_some() {
+        if known.is_none() && leader.is_none() {
             return Ok(());
         }
         let (shared, shard) = (self.shared.clone(), self.shard());

@@ -28,3 +28,19 @@ pub(crate) fn set(disk: &dyn Disk, dir: &Path, shard: ShardId, to: Option<u64>) 
     }
     disk.sync_dir(dir)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::StdDisk;
+
+    #[test]
+    fn flag_matches_golden_name() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        set(&StdDisk, dir.path(), ShardId(3), Some(4_294_967_297)).expect("sets the flag");
+        let names = StdDisk.list(dir.path()).expect("lists");
+        assert_eq!(names, ["shard-3.diverged-4294967297"]);
+        assert_eq!(find(&names, ShardId(3)), Some(4_294_967_297));
+        assert_eq!(find(&names, ShardId(0)), None);
+    }
+}

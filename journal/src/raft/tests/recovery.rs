@@ -3,7 +3,13 @@
 use std::{ops::Range, path::PathBuf};
 
 use super::*;
-use crate::log::format::frame::{HEADER_BYTES, Header};
+use crate::{
+    disk::crash::{Fault, Operation},
+    log::{
+        format::frame::{HEADER_BYTES, Header},
+        state::recovery_flag,
+    },
+};
 
 /// Longer than any election or recovery, in virtual time.
 pub(super) const LONG: Duration = Duration::from_secs(10);
@@ -256,10 +262,8 @@ async fn override_keeps_the_writes_of_voters_that_are_present() {
     }
 }
 
-/// Cause: a checkpoint showed no conflict. Consequence: a skipped voter silently lost its writes,
-/// and kept snapshots that included them. Fix: it recognizes the gap in the terms.
-#[tokio::test(start_paused = true)]
-async fn skipped_voter_refuses_a_checkpoint() {
+/// Returns a group that has skipped node 2, and has purged the entries that would replace its "b".
+async fn with_skipped_voter() -> Nodes {
     let mut nodes = Nodes::with_write_on_two(1, Duration::ZERO).await;
     flip_write(&nodes.disks[&1]);
     nodes.recovery_wait = Some(Duration::from_secs(1));
@@ -275,10 +279,77 @@ async fn skipped_voter_refuses_a_checkpoint() {
     leader.maintain().await.expect("sealed");
     let state = leader.replica(SHARD).expect("runs").log.state();
     assert!(state.purged.is_some_and(|it| it.term == epoch.0), "{:?}", state.purged);
+    nodes
+}
+
+/// Cause: a checkpoint showed no conflict. Consequence: a skipped voter silently lost its writes,
+/// and kept snapshots that included them. Fix: it recognizes the gap in the terms.
+#[tokio::test(start_paused = true)]
+async fn skipped_voter_refuses_a_checkpoint() {
+    let mut nodes = with_skipped_voter().await;
     // Its own recovery does not make up for having been skipped.
     tear(&nodes.disks[&2]);
     nodes.start(2).await;
     nodes.expect_two_histories(2).await;
+}
+
+/// Cause: any request for a voter's log showed that it had not been skipped. Consequence: the voter
+/// silently lost its writes. Fix: only the recovery that leaves the gap counts.
+#[tokio::test(start_paused = true)]
+async fn later_recovery_does_not_clear_a_skipped_voter() {
+    let mut nodes = with_skipped_voter().await;
+    for n in [1, 3] {
+        nodes.running[&n].maintain().await.expect("sealed");
+        nodes.kill(n);
+    }
+    recovery_flag::set_all(&nodes.disks[&1], Path::new("/log"), 1).expect("flagged");
+    nodes.start(2).await;
+    nodes.start(1).await;
+    nodes.expect_two_histories(2).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn refusal_is_stored_after_failed_attempts() {
+    let mut nodes = with_skipped_voter().await;
+    let disk = nodes.disks[&2].clone();
+    nodes.disks[&2].set_hook(move |operation| {
+        if let Operation::Create(path) = operation
+            && path.to_string_lossy().contains("diverged")
+        {
+            disk.set_fault(Fault::FailAt(1));
+        }
+    });
+    nodes.start(2).await;
+    nodes.expect_two_histories(2).await;
+    assert!(!nodes.disks[&2].names().iter().any(|name| name.contains("diverged")));
+    nodes.disks[&2].set_hook(|_| {});
+    sleep(LONG).await;
+    for n in 1..=3 {
+        nodes.kill(n);
+    }
+    nodes.start(2).await;
+    nodes.expect_two_histories(2).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn voter_that_is_present_at_a_skip_gives_up_its_uncommitted_entries() {
+    let (mut nodes, epoch) = Nodes::new(3, 3).await;
+    lock(&nodes.net.cut).insert(member(3));
+    for seq in 1..5 {
+        let append = nodes.running[&3].append(batch(epoch, seq, "uncommitted"));
+        timeout(Duration::from_millis(5), append).await.expect_err("there is no quorum");
+    }
+    sleep(LONG).await;
+    let [new, _, old] = [1, 2, 3].map(|n| nodes.running[&n].group(SHARD).last_index);
+    assert!(old > new, "the next leader's first entry must replace one: {old:?}, {new:?}");
+    for n in 1..=3 {
+        nodes.kill(n);
+    }
+    tear(&nodes.disks[&1]);
+    nodes.recovery_wait = Some(Duration::from_secs(1));
+    nodes.start(1).await;
+    nodes.start(3).await;
+    nodes.expect(&["a"]).await;
 }
 
 #[tokio::test(start_paused = true)]
