@@ -65,11 +65,13 @@ impl Extra {
         let led = has(0.4, Planted::LeaderGoesOn) || wanted(Planted::LeaderAskedAgain);
         let gathered = has(0.4, Planted::PartyCountedTwice);
         let balanced = has(0.1, Planted::PauseForgotten);
+        // One caller must reach the new leader while another waits for the old one.
+        let min_callers = if wanted(Planted::LeaderGoesOn) { 4 } else { 1 };
         Self {
             schedules: if scheduled { 1 + rng.index(2) } else { 0 },
             mixed_expressions: scheduled && rng.chance(0.2),
             workers: if worked { 1 + rng.index(4) } else { 0 },
-            callers: if led { 1 + rng.index(2) } else { 0 },
+            callers: if led { min_callers + rng.index(2) } else { 0 },
             parties: if gathered { 2 + rng.below(2) as u32 } else { 0 },
             more: rng.below(2) as u32,
             balanced,

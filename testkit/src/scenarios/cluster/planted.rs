@@ -60,7 +60,7 @@ bugs! {
             needs [LeaderAlone, LeaderAlone, Cut];
         /// A leader handler keeps running after leadership is lost.
         LeaderGoesOn = "leader-goes-on", plants node::LeaderGoesOn,
-            needs [LeaderAlone, LeaderAlone, Cut];
+            needs [Break, Break, Transfer];
         /// A call to the leader is retried regardless of its outcome.
         LeaderAskedAgain = "leader-asked-again", plants node::LeaderAskedAgain,
             needs [Transfer, Break, Cut];
