@@ -12,6 +12,10 @@ use crate::{
     entity::full_outbox::busy_message,
 };
 
+/// The cluster level while a node does not know the members' releases, as just after its start. Every
+/// release has a higher one.
+pub(crate) const UNKNOWN_LEVEL: u16 = 1;
+
 /// The reason why a command received no reply.
 ///
 /// [`AskError::commit_status`] reports whether the command may have taken effect, and
@@ -332,10 +336,13 @@ impl AskError {
     }
 
     pub(crate) fn needs_level(level: u16, supported: u16) -> Self {
-        let reason = format!(
-            "this operation needs cluster level {level}, but a member's release supports only \
-             level {supported}; upgrade or remove that member"
-        );
+        let cause = match supported {
+            UNKNOWN_LEVEL => "this node does not know the members' releases yet".into(),
+            _ => format!(
+                "a member's release supports only level {supported}; upgrade or remove that member"
+            ),
+        };
+        let reason = format!("this operation needs cluster level {level}, but {cause}");
         Self::Unavailable { shard: ShardId(0), reason }
     }
 

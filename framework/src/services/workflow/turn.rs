@@ -21,7 +21,7 @@ use crate::entity::{
     context::Context,
     erased::Events,
     erased_effect::ErasedEffect,
-    error::AskError,
+    error::{AskError, UNKNOWN_LEVEL},
     system_state::{AssignedNumbers, SystemRequest, activities::CallKey},
 };
 
@@ -116,8 +116,10 @@ impl<'a> Turn<'a> {
     pub(super) fn start(&mut self, (version, input): (u16, Bytes), seed: Option<CallKey>) {
         let at = self.context.now();
         let own = (self.context.level >= REVISED_LEVEL).then(|| u128::from(at.0).to_be_bytes());
-        if let Some(seed) = seed.or(own) {
-            self.feed(Record::Revised { seed: Some(seed) });
+        match seed.or(own) {
+            Some(seed) => self.feed(Record::Revised { seed: Some(seed) }),
+            // A run without a seed keeps random keys, so only an earlier release justifies one.
+            None => self.needs_upgrade |= self.context.level == UNKNOWN_LEVEL,
         }
         self.feed(Record::Started { at, version, input });
     }

@@ -193,6 +193,32 @@ fn released_history_keeps_the_answers_of_its_patches() {
     assert_eq!(resume(unhex(&[OLD_START, patch, note])).0.inputs(), [60]);
 }
 
+/// Stops node 3, records that it has a level, and returns the leader.
+async fn with_member_at(world: &World, level: u16) -> Arc<Node> {
+    world.shut_down(3).await;
+    // Let the node's last report expire, because it would count instead.
+    world.advance(secs(5)).await;
+    let mut nodes = [1, 2].into_iter().filter_map(|node| world.node(node));
+    let leader = nodes.find(|node| node.leader().is_leader()).unwrap();
+    let state = leader.cluster().unwrap().state();
+    let member = *state.members.keys().find(|member| member.node == NodeId(3)).unwrap();
+    let (roles, zone, rack, version, reason) = Default::default();
+    let weight = 100;
+    let event =
+        ClusterEvent::Described { member, roles, zone, rack, version, weight, level, reason };
+    let batch = AppendBatch {
+        entity: state_entity(1).unwrap(),
+        epoch: leader.site_runtime().confirm(ShardId(0)).await.unwrap(),
+        expected_seq: Seq(state.revision),
+        timestamp: world.now(),
+        request: None,
+        events: vec![NewEvent::new(event.schema().name, 1, event.encode().unwrap())],
+    };
+    leader.journal().append(batch).await.unwrap();
+    world.advance(secs(2)).await;
+    leader
+}
+
 #[test]
 fn only_released_records_are_written_until_every_member_has_level_8() {
     let sim = Sim::new(|node, _: &World| {
@@ -209,28 +235,7 @@ fn only_released_records_are_written_until_every_member_has_level_8() {
         app(node, &Calls::default())
     });
     passes(sim.nodes(3).shards(1), 1, async |world: World| {
-        world.shut_down(3).await;
-        // Let the node's last report expire, and record that it last ran a release of level 7.
-        world.advance(secs(5)).await;
-        let mut nodes = [1, 2].into_iter().filter_map(|node| world.node(node));
-        let leader = nodes.find(|node| node.leader().is_leader()).unwrap();
-        let state = leader.cluster().unwrap().state();
-        let member = *state.members.keys().find(|member| member.node == NodeId(3)).unwrap();
-        let (roles, zone, rack, version, reason) = Default::default();
-        let (weight, level) = (100, 7);
-        let event =
-            ClusterEvent::Described { member, roles, zone, rack, version, weight, level, reason };
-        let batch = AppendBatch {
-            entity: state_entity(1).unwrap(),
-            epoch: leader.site_runtime().confirm(ShardId(0)).await.unwrap(),
-            expected_seq: Seq(state.revision),
-            timestamp: world.now(),
-            request: None,
-            events: vec![NewEvent::new(event.schema().name, 1, event.encode().unwrap())],
-        };
-        leader.journal().append(batch).await.unwrap();
-        world.advance(secs(2)).await;
-
+        let leader = with_member_at(&world, 7).await;
         let run = leader.entity::<Run<Job>>("1").unwrap();
         let names = async || {
             let all = records(&run).await.unwrap().into_iter().map(|it| it.event.name.to_string());
@@ -255,5 +260,28 @@ fn only_released_records_are_written_until_every_member_has_level_8() {
         assert!(continued.ask(Start(Job(1))).await.unwrap());
         assert_eq!(output_of(&continued).await, Ok(vec![3]));
         assert_eq!(output_of(&parent).await, Ok(vec![3]));
+    });
+}
+
+/// Cause: a node that had not read the cluster state yet started runs as if beside an earlier
+/// release. Consequence: they lost their progress, and had keys that a restore changes. Fix: the start
+/// is retried until the level is known.
+#[test]
+fn run_does_not_start_while_the_level_is_unknown() {
+    let sim = Sim::new(|node, _: &World| {
+        deploy(async |flow, _| {
+            flow.set_progress::<Job>(&1);
+            Ok(vec![flow.signal::<Note>().await?.0])
+        });
+        app(node, &Calls::default())
+    });
+    passes(sim.nodes(3).shards(1), 1, async |world: World| {
+        let run = with_member_at(&world, 1).await.entity::<Run<Job>>("1").unwrap();
+        let error = run.ask(Start(Job(0))).await.unwrap_err().to_string();
+        assert!(error.contains("does not know the members' releases yet"), "{error}");
+
+        world.restart(3);
+        assert!(run.ask(Start(Job(0))).timeout(secs(30)).await.unwrap());
+        assert_eq!(run.progress().await.unwrap(), Some(1));
     });
 }
