@@ -15,10 +15,13 @@ use super::{
     recovery::{MIN_TERM_GAP, two_histories},
     recovery_query::{NO_CANDIDATE, call_timeout, log_end},
     replica::Replica,
-    types::{Group, RaftVote, decode_vote, to_log_id},
+    types::{Group, RaftVote, decode_vote},
     wire::{Call, Response},
 };
-use crate::{log::format::entry::LogId, transport::Member};
+use crate::{
+    log::format::entry::LogId,
+    transport::{Member, ProtocolVersion},
+};
 
 /// The interval between attempts to store a refusal, as on a full disk.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -30,8 +33,8 @@ pub(super) enum Conflict {
     SecondLeader,
     /// The leader's log lacks an entry that the replica has applied.
     LacksCommit,
-    /// The group has skipped this voter, whose last entries may have been acknowledged. Even if they
-    /// were not applied after a restart, the node's snapshots may include them.
+    /// The group has skipped voters since this one's last entries, which may have been acknowledged.
+    /// Even if they were not applied after a restart, the node's snapshots may include them.
     Skipped,
 }
 
@@ -70,11 +73,10 @@ pub(super) fn find_in_checkpoint(
     })
 }
 
-/// Returns whether the group skipped this voter between its `last` entry and a leader's `later` one.
+/// Returns whether the group skipped voters between this one's `last` entry and a leader's `later` one.
 fn was_skipped(replica: &Replica, last: LogId, later: LogId) -> bool {
     // A forced or restored cluster leaves a larger gap.
     (MIN_TERM_GAP..SKIPPED_TERMS).contains(&later.term.saturating_sub(last.term))
-        && !replica.recovery.is_counted(to_log_id(last))
         && replica.metrics().membership_config.voter_ids().any(|id| id == replica.me().to_u64())
 }
 
@@ -103,8 +105,21 @@ pub(super) async fn refuses(
             return replica.vote_despite_lease(next).await.map(|_| true).or(Err(Fatal::Stopped));
         }
     }
+    if conflict == Conflict::Skipped && replica.peers.version(leader) >= ProtocolVersion::V7 {
+        let call = Call::LogEndBefore(own.last.map_or(0, |it| it.leader_id.term) + MIN_TERM_GAP);
+        match replica.peers.call(leader, shard, &call, call_timeout(replica)).await {
+            // This replica would have voted for that log, so it has all committed entries.
+            Ok(Response::LogEnd(end)) if end.vote == vote && end.last >= own.last => {
+                return Ok(false);
+            }
+            Ok(Response::LogEnd(end)) if end.vote == vote => {}
+            _ => return Ok(true),
+        }
+    }
+    if !replica.recovery.diverge(leader) {
+        return Ok(true);
+    }
     tracing::error!(shard = shard.0, "{}", two_histories(leader));
-    replica.recovery.diverge(leader);
     while let Err(error) = replica.log.set_diverged_from(Some(leader.to_u64())).await {
         replica.log.check_open().or(Err(Fatal::Stopped))?;
         tracing::error!(shard = shard.0, %error, "cannot record that the shard has two histories");

@@ -170,9 +170,8 @@ async fn reply(replica: &Replica, sender: Member, call: Call) -> Handled {
             Err("the replica is recovering from a discarded log tail, or has diverged".into())
         }
         Call::LogEnd => Ok(Response::LogEnd(recovery_query::log_end(replica).await?)),
-        Call::Counted(target) => {
-            recovery_query::record_counted(replica, target).await?;
-            Ok(Response::Done)
+        Call::LogEndBefore(term) => {
+            Ok(Response::LogEnd(recovery_query::log_end_before(replica, term).await?))
         }
         Call::Vote(vote) if vote.leadership_transfer_from.is_some() => {
             Ok(Response::Vote(replica.vote_despite_lease(vote).await?))

@@ -53,15 +53,13 @@ struct State {
     contacts: BTreeSet<Member>,
     waiting_for: BTreeSet<Member>,
     skip_absent: bool,
-    /// The end of the log when a replica that skips other voters last counted it.
-    counted: Option<RaftLogId>,
 }
 
 impl Recovery {
     pub(super) fn new(needed: bool) -> Self {
         let phase = if needed { Phase::Asking } else { Phase::Done };
         let (contacts, waiting_for) = Default::default();
-        let state = State { phase, contacts, waiting_for, skip_absent: false, counted: None };
+        let state = State { phase, contacts, waiting_for, skip_absent: false };
         Self { state: Mutex::new(state), woken: Notify::new() }
     }
 
@@ -119,23 +117,20 @@ impl Recovery {
         state.waiting_for.clear();
     }
 
-    pub(super) fn diverge(&self, leader: Member) {
-        lock(&self.state).phase = Phase::Diverged { leader };
+    /// Returns `false`, and does nothing, if the replica has diverged before.
+    pub(super) fn diverge(&self, leader: Member) -> bool {
+        let phase = &mut lock(&self.state).phase;
+        let is_first = !matches!(phase, Phase::Diverged { .. });
+        if is_first {
+            *phase = Phase::Diverged { leader };
+        }
+        is_first
     }
 
     /// Returns the leader whose history differs from this replica's.
     pub(super) fn diverged_from(&self) -> Option<Member> {
         let Phase::Diverged { leader } = lock(&self.state).phase else { return None };
         Some(leader)
-    }
-
-    /// Records that a replica that skips other voters has counted this log up to `last`.
-    pub(super) fn count(&self, last: Option<RaftLogId>) {
-        lock(&self.state).counted = last;
-    }
-
-    pub(super) fn is_counted(&self, last: RaftLogId) -> bool {
-        lock(&self.state).counted >= Some(last)
     }
 
     pub(super) fn contacts(&self) -> BTreeSet<Member> {

@@ -14,13 +14,14 @@ use std::{
 
 use futures_util::future::join_all;
 use openraft::{
+    RaftState,
     errors::Fatal,
     raft::{VoteRequest, VoteResponse},
 };
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    recovery::{MIN_TERM_GAP, Survey, TERM_GAP},
+    recovery::{Survey, TERM_GAP},
     replica::Replica,
     types::{Group, RaftLogId, RaftMembership, RaftVote, members, to_log_id},
     wire::{Call, LogEnd, Response},
@@ -92,9 +93,7 @@ impl Rounds<'_> {
         };
         let gap = if target.is_some() || self.has_skipped { 0 } else { TERM_GAP };
         let target = target.or_else(|| self.wait_or_skip(survey.as_ref()?));
-        if let Some(target) = target
-            && (gap == 0 || announce_skip(replica, &ends, target).await?)
-        {
+        if let Some(target) = target {
             raise_term(replica, &ends, gap).await?;
             self.has_skipped |= gap > 0;
             replica.recovery.set_target(target);
@@ -197,41 +196,34 @@ async fn raise_term(replica: &Replica, ends: &Ends, gap: u64) -> Result<(), Fata
     Ok(())
 }
 
-/// Tells the replicas that have responded that the coming gap in the terms does not skip them.
-/// Returns whether all of them have confirmed that.
-async fn announce_skip(
-    replica: &Replica,
-    ends: &Ends,
-    target: Option<RaftLogId>,
-) -> Result<bool, Fatal<Group>> {
-    record_counted(replica, target).await?;
-    let (peers, call) = (&replica.peers, Call::Counted(target));
-    let others = ends.keys().filter(|to| **to != replica.me());
-    let calls = others
-        .filter(|to| peers.version(**to) >= ProtocolVersion::V7)
-        .map(|to| peers.call(*to, replica.shard, &call, call_timeout(replica)));
-    Ok(join_all(calls).await.iter().all(|it| matches!(it, Ok(Response::Done))))
-}
-
-/// Records that a recovery has counted this replica's log, unless an earlier one has skipped it.
-pub(super) async fn record_counted(
-    replica: &Replica,
-    target: Option<RaftLogId>,
-) -> Result<(), Fatal<Group>> {
-    let last = log_end(replica).await?.last;
-    let term = |id: Option<RaftLogId>| id.map_or(0, |it| it.leader_id.term);
-    if term(target) < term(last) + MIN_TERM_GAP {
-        replica.recovery.count(last);
-    }
-    Ok(())
-}
-
 /// Returns the replica's vote, last entry and membership, whether or not they are durable yet.
 pub(super) async fn log_end(replica: &Replica) -> Result<LogEnd, Fatal<Group>> {
-    let read = |state: &openraft::RaftState<Group>| LogEnd {
+    replica.raft.with_raft_state(end_of).await
+}
+
+/// Like [`log_end`], without the entries from `term` on. There is no last entry if it is purged.
+pub(super) async fn log_end_before(replica: &Replica, term: u64) -> Result<LogEnd, Fatal<Group>> {
+    let read = move |state: &RaftState<Group>| {
+        let ids = &state.log_ids;
+        let mut low = ids.purged().map_or(0, |it| it.index);
+        let mut high = ids.last().map_or(0, |it| it.index + 1);
+        let mut last = None;
+        while low < high {
+            let middle = low.midpoint(high);
+            match ids.get(middle).filter(|it| it.leader_id.term < term) {
+                Some(id) => (last, low) = (Some(id), middle + 1),
+                None => high = middle,
+            }
+        }
+        LogEnd { last, ..end_of(state) }
+    };
+    replica.raft.with_raft_state(read).await
+}
+
+fn end_of(state: &RaftState<Group>) -> LogEnd {
+    LogEnd {
         vote: *state.vote_ref(),
         last: state.log_ids.last().copied(),
         members: state.membership_state.effective().membership().clone(),
-    };
-    replica.raft.with_raft_state(read).await
+    }
 }

@@ -274,9 +274,8 @@ pub(crate) enum Call {
     },
     /// Asks how far the receiver's log reaches. Requires protocol version 2.
     LogEnd,
-    /// Says that the sender skips absent voters, and has counted the receiver's log in this target
-    /// of its recovery. Requires protocol version 7.
-    Counted(Option<RaftLogId>),
+    /// Asks how far the receiver's log reaches before a term. Requires protocol version 7.
+    LogEndBefore(u64),
     /// Asks for the index that a follower must apply before a read is linearizable.
     ReadIndex,
     /// Starts or resumes a checkpoint transfer.
@@ -349,9 +348,9 @@ impl Call {
                 put_log_id(&mut out, last.as_ref().map(from_log_id));
             }
             Call::LogEnd => out.push(20),
-            Call::Counted(target) => {
+            Call::LogEndBefore(term) => {
                 out.push(21);
-                put_log_id(&mut out, target.as_ref().map(from_log_id));
+                put_varint(&mut out, *term);
             }
             Call::ReadIndex => out.push(4),
             Call::Digest(request) => request.put(&mut out),
@@ -402,7 +401,7 @@ impl Call {
                 last: read_log_id(&mut reader)?.map(to_log_id),
             },
             20 => Call::LogEnd,
-            21 => Call::Counted(read_log_id(&mut reader)?.map(to_log_id)),
+            21 => Call::LogEndBefore(reader.varint()?),
             4 => Call::ReadIndex,
             DIGEST => Call::Digest(DigestRequest::read(&mut reader)?),
             5 => Call::CheckpointBegin {
@@ -612,9 +611,9 @@ mod tests {
         let decoded = Response::decode(&Bytes::copy_from_slice(&bytes));
         assert!(matches!(decoded, Some(Response::LogEnd(decoded)) if decoded == end));
 
-        let bytes = Bytes::from_static(&[21, 0xad, 2, 2]);
-        assert_eq!(Call::Counted(end.last).encode(), bytes);
-        assert!(matches!(Call::decode(&bytes), Some(Call::Counted(target)) if target == end.last));
+        let bytes = Bytes::from_static(&[21, 0xad, 2]);
+        assert_eq!(Call::LogEndBefore(301).encode(), bytes);
+        assert!(matches!(Call::decode(&bytes), Some(Call::LogEndBefore(301))));
     }
 
     #[test]

@@ -294,7 +294,7 @@ async fn skipped_voter_refuses_a_checkpoint() {
 }
 
 /// Cause: any request for a voter's log showed that it had not been skipped. Consequence: the voter
-/// silently lost its writes. Fix: only the recovery that leaves the gap counts.
+/// silently lost its writes. Fix: the leader's log before the gap decides.
 #[tokio::test(start_paused = true)]
 async fn later_recovery_does_not_clear_a_skipped_voter() {
     let mut nodes = with_skipped_voter().await;
@@ -350,6 +350,45 @@ async fn voter_that_is_present_at_a_skip_gives_up_its_uncommitted_entries() {
     nodes.start(1).await;
     nodes.start(3).await;
     nodes.expect(&["a"]).await;
+}
+
+/// Returns a group of five that has skipped node 2 after counting its log, which alone has "b" if
+/// `has_write`. Node 2 has run throughout.
+async fn with_voter_cut_off_after_a_skip(has_write: bool) -> Nodes {
+    let (mut nodes, epoch) = Nodes::new(5, 1).await;
+    nodes.kill(3);
+    nodes.kill(4);
+    if has_write {
+        nodes.running[&1].append(batch(epoch, 1, "b")).await.expect("acknowledged");
+    }
+    for n in [1, 2, 5] {
+        nodes.kill(n);
+    }
+    if has_write {
+        flip_write(&nodes.disks[&1])
+    } else {
+        tear(&nodes.disks[&1])
+    }
+    nodes.recovery_wait = Some(Duration::from_secs(1));
+    for n in [1, 2, 3] {
+        nodes.start(n).await;
+    }
+    poll_every(1, || nodes.running[&1].replica(SHARD).is_ok_and(|it| !it.recovery.is_asking()))
+        .await;
+    lock(&nodes.net.cut).insert(member(2));
+    nodes.start(4).await;
+    sleep(LONG).await;
+    assert!(nodes.running[&1].group(SHARD).leader.is_some());
+    lock(&nodes.net.cut).remove(&member(2));
+    nodes
+}
+
+/// Cause: a voter disregarded the gap once a recovery had counted it. Consequence: it silently lost
+/// its writes if a later round skipped it. Fix: the leader's log before the gap decides.
+#[tokio::test(start_paused = true)]
+async fn voter_that_is_skipped_after_it_was_counted_refuses() {
+    with_voter_cut_off_after_a_skip(true).await.expect_two_histories(2).await;
+    with_voter_cut_off_after_a_skip(false).await.expect(&["a"]).await;
 }
 
 #[tokio::test(start_paused = true)]
