@@ -87,7 +87,13 @@ fn parse(bytes: &[u8]) -> Result<Claim, String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::identity::verified, *};
+    use duractor_journal::disk::StdDisk;
+
+    use super::{
+        super::identity::{Stage, verified},
+        *,
+    };
+    use crate::config::Config;
 
     #[test]
     fn format_1_is_read_and_damage_is_detected() {
@@ -98,5 +104,16 @@ mod tests {
         assert!(parse(&stored[1..]).is_err());
         let contested = serde_json::to_string(&Claim { rival: Some(Member::new(1, 1)), ..read });
         assert!(contested.unwrap().ends_with(r#""granted":3,"rival":{"node":1,"incarnation":1}}"#));
+    }
+
+    /// A crash can leave a claim that the identity does not record yet.
+    #[test]
+    fn unreadable_file_is_not_taken_for_a_missing_claim() {
+        let dir = tempfile::tempdir().unwrap();
+        let identity = Identity::new(&Config::default(), 7, 1, Stage::Member);
+        let read = || Claim::read(&StdDisk, dir.path(), &identity);
+        assert!(read().unwrap().is_none());
+        std::fs::create_dir_all(dir.path().join("log").join(FILE)).unwrap();
+        assert!(matches!(read(), Err(ClusterError::File { path, .. }) if path.ends_with(FILE)));
     }
 }
