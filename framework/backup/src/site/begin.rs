@@ -97,6 +97,9 @@ async fn configured_source(context: &Context) -> Result<Source> {
     context.runtime.end_asking();
     let hello = context.ask_site::<Hello>(site, PeerRequest::Hello, SHORT).await;
     let history = match (hello, &context.backups) {
+        (Ok(hello), _) if hello.role == SiteRole::Fenced => {
+            return successor(context, site, hello.history);
+        }
         (Ok(hello), _) => hello.history,
         (Err(_), Some(backups)) => {
             let (_, newest, _) = backups.latest_with_erasures().await?;
@@ -105,6 +108,19 @@ async fn configured_source(context: &Context) -> Result<Source> {
         (Err(error), None) => return Err(error),
     };
     Ok((site.clone(), history))
+}
+
+/// Returns the primary that a fenced site names. A fenced site never sends changes again.
+fn successor(context: &Context, fenced: &str, history: Vec<PrimaryTerm>) -> Result<Source> {
+    match history.last().map(|term| term.site.clone()) {
+        Some(primary) if primary != fenced && context.peers().contains(&*primary) => {
+            Ok((primary, history))
+        }
+        _ => Err(rejected(format!(
+            "site.follow is {fenced:?}, which is fenced; set it to the primary, and add that site \
+             to site.peers"
+        ))),
+    }
 }
 
 /// Asks the other sites whether this cluster may become a primary with the history `first`.

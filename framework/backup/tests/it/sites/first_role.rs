@@ -3,7 +3,7 @@
 use duractor::{config::SiteSection, site::SiteRole};
 use futures_util::TryStreamExt;
 
-use super::{SeqCst, caught_up, has_problem, has_role, settings, setup, stale, stop};
+use super::{SeqCst, caught_up, has_problem, has_role, promote, settings, setup, stale, stop};
 use crate::{prelude::*, support::Site as Disks};
 
 /// Returns the settings of `a` or `b`, without a third site.
@@ -129,4 +129,31 @@ async fn a_new_primary_starts_without_the_site_that_it_followed() {
     assert_eq!(note::<KEPT>(&b, "k", "2").await, ["1", "2"]);
     assert_eq!(b.readiness(), Ok(()));
     stop([b]).await;
+}
+
+/// Cause: a new standby recorded its configured source, even a fenced one. Consequence: it stayed
+/// empty for ever. Fix: it follows the primary that the fenced site names.
+#[tokio::test]
+async fn a_new_standby_of_a_fenced_site_follows_the_primary() {
+    let (net, disks) = setup();
+    let (a, _) = net.start(disks.builder("a"), "a", "").await;
+    let (b, site_b) = net.start(disks.builder("b"), "b", "a").await;
+    note::<KEPT>(&a, "k", "1").await;
+    caught_up(&site_b).await;
+    net.set_down(true);
+    promote(&site_b).await;
+    net.set_down(false);
+    has_role(&a, SiteRole::Fenced).await;
+
+    let mut without_b = settings("c", "a");
+    without_b.peers.remove(1);
+    let (c, site_c) = net.start_with(disks.builder("c"), without_b, None).await;
+    has_problem(&site_c, "which is fenced").await;
+    c.shutdown().await;
+
+    let (c, site_c) = net.start(disks.builder("c"), "c", "a").await;
+    note::<KEPT>(&b, "k", "2").await;
+    caught_up(&site_c).await;
+    assert_eq!(stale::<KEPT>(&c, "k").await, ["1", "2"]);
+    stop([a, b, c]).await;
 }
