@@ -113,7 +113,17 @@ pub(super) async fn switch_over(context: &Context, verified: bool) -> Result<Pro
     let mut inbox = Inbox::open(context).await?;
     let Some((_, record)) = candidate(context, &inbox)? else { return promoted(context).await };
     follow::prepare(context, &mut inbox, &record, Duration::ZERO).await?;
-    let lags = || unavailable("the standby is too far behind its primary; try again later");
+    let (primary, source) = (&term_of(&record)?.site, &record.source);
+    let lags = || {
+        let mut error = "the standby is too far behind its primary; try again later".to_owned();
+        if source != primary {
+            error += &format!(
+                ", or make it follow {primary}, because the site.delay_ms and site.bytes_per_s of \
+                 its source {source} still apply"
+            );
+        }
+        unavailable(error)
+    };
     let catch_up = async {
         loop {
             follow::hurry(context, &mut inbox).await?;
@@ -130,7 +140,6 @@ pub(super) async fn switch_over(context: &Context, verified: bool) -> Result<Pro
     };
     timeout(CATCH_UP_TIMEOUT, catch_up).await.map_err(|_| lags())??;
 
-    let primary = &term_of(&record)?.site;
     let mut merger = Merger::default();
     if verified {
         timeout(CATCH_UP_TIMEOUT, merger.catch_up(context, primary))

@@ -331,3 +331,30 @@ async fn write_fixture() {
         .unwrap();
     stop([a, b]).await;
 }
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn a_switchover_names_the_source_that_holds_it_back() {
+        let (net, disks) = setup();
+        let (a, _) = net.start(disks.builder("a"), "a", "").await;
+        let mut limited = settings("b", "a");
+        limited.bytes_per_s = 1 << 10;
+        let (b, _) = net.start_with(disks.builder("b"), limited, None).await;
+        let (c, site) = net.start(disks.builder("c"), "c", "b").await;
+        caught_up(&site).await;
+        let backlog: String = (0..150_000).map(|n| n.to_string()).collect();
+        note::<KEPT>(&a, "k", &backlog).await;
+        until(&site, |status| status.lag.is_some_and(|lag| lag.as_secs() >= 2)).await;
+
+        let error = site.switchover().await.unwrap_err().to_string();
+        assert!(error.contains("make it follow a") && error.contains("source b"), "{error}");
+        note::<KEPT>(&a, "k", "2").await;
+        site.follow("a").await.unwrap();
+        site.switchover().await.unwrap();
+        assert!(note::<KEPT>(&c, "k", "").await == [&backlog, "2"]);
+        stop([a, b, c]).await;
+    }
+}

@@ -7,6 +7,8 @@ use super::{entities as multi_site, wan::Wan};
 use crate::scenarios::everything::{features::postgres::has_unseen_failover, prelude::*};
 
 pub(crate) const NAMES: [&str; 3] = ["a", "b", "c"];
+/// How long a switchover may fail before the operator blames the standbys' rate limits.
+const PATIENCE: Duration = Duration::from_secs(30);
 
 pub(crate) struct Operator {
     pub(crate) wan: Arc<Wan>,
@@ -123,6 +125,18 @@ impl Operator {
             && self.wan.operate(world, world.next_node(), status).await.is_ok_and(has_stopped)
     }
 
+    /// Restarts the standbys that have a rate limit without it. The load can exceed that limit.
+    async fn lift_limits(swarm: &Swarm) -> Checked {
+        for world in standbys(swarm) {
+            if world.layout().config.remove("site.bytes_per_s").is_some_and(|it| it != "0") {
+                world.count("rate_limits_lifted");
+                world.halt();
+                world.resume().await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Repeats a switchover until it succeeds. With `verifies`, it is a migration if that is allowed.
     pub(crate) async fn switch_to(&self, swarm: &Swarm, world: &World, verifies: bool) -> Checked {
         let run = &swarm.run;
@@ -144,8 +158,12 @@ impl Operator {
             }
             switched
         };
+        let began = tokio::time::Instant::now();
         let attempt = async || match self.wan.operate(world, world.next_node(), switch).await {
             Err(_) if self.is_left_behind(swarm, world).await => Ok(false),
+            Err(error) if began.elapsed() >= PATIENCE => {
+                Self::lift_limits(swarm).await.map_err(|it| it.to_string()).and(Err(error))
+            }
             switched => switched.map(|_| true),
         };
         if !world.eventually("a switchover", attempt).await? {
