@@ -356,14 +356,16 @@ async fn voter_that_is_present_at_a_skip_gives_up_its_uncommitted_entries() {
 /// `has_write`. Node 2 has run throughout.
 async fn with_voter_cut_off_after_a_skip(has_write: bool) -> Nodes {
     let (mut nodes, epoch) = Nodes::new(5, 1).await;
-    nodes.kill(3);
-    nodes.kill(4);
-    if has_write {
-        nodes.running[&1].append(batch(epoch, 1, "b")).await.expect("acknowledged");
-    }
-    for n in [1, 2, 5] {
+    for n in 3..=5 {
         nodes.kill(n);
     }
+    if has_write {
+        // Node 2 does not apply it, and cannot tell whether node 5 has completed its quorum.
+        let append = nodes.running[&1].append(batch(epoch, 1, "b"));
+        timeout(Duration::from_millis(20), append).await.expect_err("there is no quorum");
+    }
+    nodes.kill(1);
+    nodes.kill(2);
     if has_write {
         flip_write(&nodes.disks[&1])
     } else {
