@@ -51,6 +51,9 @@ pub(crate) async fn import<J: Journal + ?Sized>(
 }
 
 /// Combines adjacent records that can have been one batch. Returns the batches with their sizes.
+///
+/// The framework's own entities are left alone. Their deleted events are purged, and a purge
+/// removes only whole batches.
 fn into_batches(
     records: Vec<EventRecord>,
     epoch: Term,
@@ -62,6 +65,7 @@ fn into_batches(
         match batches.last_mut() {
             Some((batch, bytes))
                 if batch.entity == entity
+                    && !entity.kind().starts_with("duractor.")
                     && last_seq(batch).next() == seq
                     && (batch.timestamp, &batch.request) == (timestamp, &None)
                     && batch.events.len() < limits.max_batch_events

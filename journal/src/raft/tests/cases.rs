@@ -762,3 +762,32 @@ async fn default_number_of_shards_opens_any_log() {
     let other = LogJournal::open(LogConfig { shards: 2, ..log_config() }, env(&disk, 3)).await;
     assert!(matches!(other.map(drop), Err(JournalError::Incompatible { .. })));
 }
+
+/// Cause: an import combined events that had the same timestamp into one batch, across the point up to
+/// which they were then deleted. Consequence: after a restore, every purge failed, so no erasure
+/// completed. Fix: the framework's events are not combined.
+#[tokio::test(start_paused = true)]
+async fn imported_events_of_the_framework_can_be_purged_up_to_any_of_them() {
+    let cluster = Cluster::new(1).await;
+    cluster.initialize(1).await;
+    let (node, epoch) = cluster.claim().await;
+    let entity = EntityId::from_stored("duractor.agenda", "0").expect("valid");
+    let record = |seq| crate::EventRecord {
+        entity: entity.clone(),
+        seq: Seq(seq),
+        position: crate::Position::ZERO,
+        epoch,
+        timestamp: Timestamp(0),
+        request: None,
+        event: NewEvent::new("entered", 1, if seq == 1 { "erased-name" } else { "other-name" }),
+    };
+    node.import((1..=3).map(record).collect(), epoch).await.expect("imported");
+    node.delete_to(&entity, Seq(1), epoch).await.expect("deleted");
+    node.purger().expect("a log purges").purge(vec![(entity, Seq(1))]).await.expect("purged");
+    let disk = &cluster.disks[0];
+    let is_stored = |text: &str| {
+        let mut files = disk.names().into_iter().map(|it| disk.read(&Path::new("/log").join(it)));
+        files.any(|bytes| String::from_utf8_lossy(&bytes).contains(text))
+    };
+    assert!(is_stored("other-name") && !is_stored("erased-name"));
+}
