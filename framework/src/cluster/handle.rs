@@ -421,7 +421,22 @@ impl Cluster {
     #[inline(never)]
     fn hand_over_boxed(&self, shard: ShardId, to: NodeId) -> Boxed<'_, Result<(), ClusterError>> {
         Boxed::new(async move {
-            hand_over(&self.shared, shard, to, MAX_HOPS).await.map_err(ClusterError::Refused)
+            let until = Instant::now() + self.shared.operation_timeout();
+            loop {
+                let result = hand_over(&self.shared, shard, to, MAX_HOPS).await;
+                // The shard's leader may not have learned yet that the node was resumed.
+                let is_outdated = matches!(result, Err(RejectReason::Drained { .. }))
+                    && Instant::now() < until
+                    && matches!(
+                        self.ask_leader("transferring a shard", Request::Draining { node: to })
+                            .await,
+                        Ok(Reply::Draining { status: None })
+                    );
+                if !is_outdated {
+                    return Ok(result?);
+                }
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
         })
     }
 

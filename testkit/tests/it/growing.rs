@@ -170,3 +170,19 @@ mod slow {
         assert!((10..999).contains(&crashes.count()));
     }
 }
+
+#[test]
+fn node_can_lead_as_soon_as_it_is_resumed() {
+    use duractor::cluster::{DrainMode, RejectReason};
+    passes(sim(3), 2, async |world: World| {
+        survives(&world, 1).await;
+        let (cluster, node) = (world.cluster(1).unwrap(), duractor_journal::NodeId(2));
+        cluster.drain(node, DrainMode::Leaderships, "a test").await.unwrap();
+        cluster.rebalance_pause("a test").await.unwrap();
+        world.advance(secs(1)).await;
+        let refused = cluster.hand_over(ShardId(1), node).await;
+        assert!(matches!(refused, Err(ClusterError::Refused(RejectReason::Drained { .. }))));
+        cluster.resume(node, "a test").await.unwrap();
+        cluster.hand_over(ShardId(1), node).await.unwrap();
+    });
+}
