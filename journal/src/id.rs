@@ -125,6 +125,11 @@ pub(crate) fn hash_of(kind: &str, key: &str) -> Option<u64> {
     Some(xxh3_64_with_seed(&bytes[..end], HASH_SEED))
 }
 
+/// Returns whether a kind is that of one of the framework's own entities.
+pub(crate) fn is_framework_kind(kind: &[u8]) -> bool {
+    kind.starts_with(b"duractor.")
+}
+
 /// The identifier of an entity: its kind (the entity type, such as `"order"`) and its key (the
 /// instance).
 ///

@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 use crate::{
     check::bytes_of,
     error::JournalError,
-    id::{EntityId, Seq, Term},
+    id::{EntityId, Seq, Term, is_framework_kind},
     journal::Journal,
     record::{AppendBatch, EventRecord, Limits},
 };
@@ -65,7 +65,7 @@ fn into_batches(
         match batches.last_mut() {
             Some((batch, bytes))
                 if batch.entity == entity
-                    && !entity.kind().starts_with("duractor.")
+                    && !is_framework_kind(entity.kind().as_bytes())
                     && last_seq(batch).next() == seq
                     && (batch.timestamp, &batch.request) == (timestamp, &None)
                     && batch.events.len() < limits.max_batch_events

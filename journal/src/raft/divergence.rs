@@ -35,7 +35,7 @@ pub(super) enum Conflict {
     LacksCommit,
     /// The group has skipped voters since this one's last entries, which may have been acknowledged.
     /// Even if they were not applied after a restart, the node's snapshots may include them.
-    Skipped,
+    TermGap,
 }
 
 /// Compares the replica with a leader whose log has the entries `ids`.
@@ -56,7 +56,7 @@ pub(super) fn find(
     ids.find_map(|id| match state.applied {
         Some(applied) if excludes(id, applied) => Some(Conflict::LacksCommit),
         _ => {
-            (id.index <= last.index && was_skipped(replica, last, id)).then_some(Conflict::Skipped)
+            (id.index <= last.index && has_term_gap(replica, last, id)).then_some(Conflict::TermGap)
         }
     })
 }
@@ -69,12 +69,12 @@ pub(super) fn find_in_checkpoint(
 ) -> Option<Conflict> {
     find(replica, leader, [at].into_iter()).or_else(|| {
         let state = replica.log.state();
-        was_skipped(replica, state.last.or(state.purged)?, at).then_some(Conflict::Skipped)
+        has_term_gap(replica, state.last.or(state.purged)?, at).then_some(Conflict::TermGap)
     })
 }
 
 /// Returns whether the group skipped voters between this one's `last` entry and a leader's `later` one.
-fn was_skipped(replica: &Replica, last: LogId, later: LogId) -> bool {
+fn has_term_gap(replica: &Replica, last: LogId, later: LogId) -> bool {
     // A forced or restored cluster leaves a larger gap.
     (MIN_TERM_GAP..SKIPPED_TERMS).contains(&later.term.saturating_sub(last.term))
         && replica.metrics().membership_config.voter_ids().any(|id| id == replica.me().to_u64())
@@ -105,7 +105,7 @@ pub(super) async fn refuses(
             return replica.vote_despite_lease(next).await.map(|_| true).or(Err(Fatal::Stopped));
         }
     }
-    if conflict == Conflict::Skipped && replica.peers.version(leader) >= ProtocolVersion::V7 {
+    if conflict == Conflict::TermGap && replica.peers.version(leader) >= ProtocolVersion::V7 {
         let call = Call::LogEndBefore(own.last.map_or(0, |it| it.leader_id.term) + MIN_TERM_GAP);
         match replica.peers.call(leader, shard, &call, call_timeout(replica)).await {
             // This replica would have voted for that log, so it has all committed entries.

@@ -24,7 +24,7 @@ use super::{
 use crate::{
     buggify::buggify,
     disk::DiskFile,
-    id::{EntityId, Position, Seq, ShardId, Term},
+    id::{EntityId, Position, Seq, ShardId, Term, is_framework_kind},
     log::format::{
         bloom::{self, FILTER_BYTES, page_of},
         frame::{HEADER_BYTES, Header, Kind, claimed, stamp, verify},
@@ -454,7 +454,7 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
 /// Returns whether a batch belongs to one of the framework's own entities, which a node needs to
 /// start and to serve any command.
 fn stays_local(payload: &[u8]) -> bool {
-    Outline::read(payload).is_some_and(|batch| batch.kind.starts_with(b"duractor."))
+    Outline::read(payload).is_some_and(|batch| is_framework_kind(batch.kind))
 }
 
 impl<F: Deref<Target = dyn DiskFile>> Output for Builder<F> {
