@@ -73,6 +73,7 @@ mod paged_file;
 #[doc(hidden)]
 pub mod planted;
 pub mod port;
+mod presence;
 #[doc(hidden)]
 pub mod redb_file;
 mod salvage;

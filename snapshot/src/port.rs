@@ -173,6 +173,20 @@ pub trait SnapshotStore: Send + Sync + 'static {
         retention: Retention,
     ) -> BoxFuture<'static, Result<Vec<Saved>, SnapshotError>>;
 
+    /// Like [`save`](Self::save), for a caller that is in no hurry. A busy store may delay the save
+    /// by a fraction of a second, so that more calls share an fsync.
+    ///
+    /// # Errors
+    ///
+    /// See [`save`](Self::save).
+    fn save_batched(
+        &self,
+        snapshots: Vec<Snapshot>,
+        retention: Retention,
+    ) -> BoxFuture<'static, Result<Vec<Saved>, SnapshotError>> {
+        self.save(snapshots, retention)
+    }
+
     /// Returns the snapshot with the highest sequence number among those that match and pass
     /// verification.
     ///

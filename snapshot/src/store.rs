@@ -6,7 +6,8 @@
 //! ```
 //! If the file fits in the cache, loads run on the calling thread. They take a few microseconds,
 //! which is less than the cost of offloading them, and loads are all that recovering many entities
-//! needs. Loads that may block on the disk are offloaded.
+//! needs. Loads that may block on the disk are offloaded, unless a filter in memory shows that the
+//! entity has no snapshot.
 
 use std::{
     path::PathBuf,
@@ -144,6 +145,21 @@ impl RedbSnapshots {
         }
     }
 
+    fn queue_save(
+        &self,
+        snapshots: Vec<Snapshot>,
+        retention: Retention,
+        may_wait: bool,
+    ) -> BoxFuture<'static, Result<Vec<Saved>, SnapshotError>> {
+        let bytes = CALL_OVERHEAD_BYTES
+            + snapshots.iter().map(|s| s.state.len() + CALL_OVERHEAD_BYTES).sum::<usize>();
+        if let Err(error) = check_sizes(&snapshots).and_then(|()| self.inner.shared.reserve(bytes))
+        {
+            return Box::pin(future::ready(Err(error)));
+        }
+        self.call(|reply| Call::Save { snapshots, keep: retention, bytes, may_wait, reply })
+    }
+
     /// Queues a call for the worker and returns a future that resolves to its result.
     fn call<T: Send + 'static>(
         &self,
@@ -230,13 +246,15 @@ impl SnapshotStore for RedbSnapshots {
         snapshots: Vec<Snapshot>,
         retention: Retention,
     ) -> BoxFuture<'static, Result<Vec<Saved>, SnapshotError>> {
-        let bytes = CALL_OVERHEAD_BYTES
-            + snapshots.iter().map(|s| s.state.len() + CALL_OVERHEAD_BYTES).sum::<usize>();
-        if let Err(error) = check_sizes(&snapshots).and_then(|()| self.inner.shared.reserve(bytes))
-        {
-            return Box::pin(future::ready(Err(error)));
-        }
-        self.call(|reply| Call::Save { snapshots, keep: retention, bytes, reply })
+        self.queue_save(snapshots, retention, false)
+    }
+
+    fn save_batched(
+        &self,
+        snapshots: Vec<Snapshot>,
+        retention: Retention,
+    ) -> BoxFuture<'static, Result<Vec<Saved>, SnapshotError>> {
+        self.queue_save(snapshots, retention, true)
     }
 
     fn load(
@@ -244,6 +262,10 @@ impl SnapshotStore for RedbSnapshots {
         entity: &EntityId,
         criteria: Criteria,
     ) -> BoxFuture<'static, Result<Option<Snapshot>, SnapshotError>> {
+        let shared = &self.inner.shared;
+        if shared.presence.excludes(entity) && !shared.closed.load(Ordering::Acquire) {
+            return Box::pin(future::ready(Ok(None)));
+        }
         if !self.inner.may_block() {
             return Box::pin(future::ready(self.inner.load(entity, criteria)));
         }

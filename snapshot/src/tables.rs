@@ -29,6 +29,8 @@ pub(crate) const PLACEHOLDER_FORMAT: u32 = 2;
 /// Maximum number of entries that a lookup scans. An entity has only a few snapshots, but damaged
 /// pages could make an unbounded lookup loop forever.
 const MAX_SCANNED_ENTRIES: usize = 10_000;
+/// The approximate size of the entries that one [`scan`] reads.
+const SCAN_BYTES: usize = 256 << 10;
 
 /// A problem reported by redb. Its storage backend never fails, so every redb error means damage.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -143,6 +145,27 @@ pub(crate) fn entities(db: &Database) -> Result<Vec<EntityId>, Fault> {
         }
     }
     Ok(found)
+}
+
+/// Passes the entities of some keys, starting at `from`, to `each`. Returns the next key, if any.
+pub(crate) fn scan(
+    db: &Database,
+    from: &[u8],
+    each: impl Fn(&EntityId),
+) -> Result<Option<Vec<u8>>, Fault> {
+    let table = db.begin_read()?.open_table(SNAPSHOTS)?;
+    let mut bytes = 0;
+    for entry in table.range(from..)? {
+        let (key, stored) = entry?;
+        let key = key.value();
+        let entity = value::entity_of(key).filter(|_| bytes == 0 || key > from);
+        each(&entity.ok_or_else(|| Fault::Damaged("a key is malformed or out of order".into()))?);
+        if bytes > SCAN_BYTES {
+            return Ok(Some(key.to_vec()));
+        }
+        bytes += key.len() + stored.value().len();
+    }
+    Ok(None)
 }
 
 /// Passes every key and value to `each`. Fails unless it saw as many as the table has.

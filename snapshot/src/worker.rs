@@ -3,20 +3,29 @@
 
 mod purge;
 mod rekey;
+mod scan;
 
-use std::sync::{
-    Arc, PoisonError, RwLock, RwLockReadGuard,
-    atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
+use std::{
+    sync::{
+        Arc, PoisonError, RwLock, RwLockReadGuard,
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
+    },
+    time::Duration,
 };
 
 use duractor_journal::{CommitStatus, EntityId, disk::DiskLock};
-use tokio::sync::{mpsc, oneshot};
+use tokio::{
+    sync::{mpsc, oneshot},
+    task::yield_now,
+    time::{Instant, timeout_at},
+};
 
 use crate::{
     error::SnapshotError,
     file::{OnDamage, OpenFile, StoreLocation, WRITING},
     paged_file::Unsettled,
     port::{Criteria, Keep, Retention, Saved, Snapshot},
+    presence::Presence,
     tables::{self, Change, ChangeResult, Fault, Row},
     value::{self, Compression},
 };
@@ -56,6 +65,11 @@ impl Default for SnapshotOptions {
 
 /// Maximum bytes of state in one transaction, in addition to its first save.
 const MAX_GROUP_BYTES: usize = 16 << 20;
+/// After a commit, saves that may wait are collected for this many times as long as it took.
+const BATCH_FACTOR: u32 = 20;
+const MAX_BATCH_DELAY: Duration = Duration::from_millis(200);
+/// The number of saves that ends the wait, so that callers with limited concurrency keep their rate.
+const BATCH_SAVES: usize = 12;
 /// Bytes charged for a queued call in addition to its states.
 pub(crate) const CALL_OVERHEAD_BYTES: usize = 256;
 
@@ -64,6 +78,7 @@ pub(crate) struct StoreContext {
     file: RwLock<File>,
     /// False while the file has never held a snapshot, which lets loads skip the lookup.
     pub(crate) any: AtomicBool,
+    pub(crate) presence: Presence,
     pub(crate) closed: AtomicBool,
     /// Approximate file size in bytes. Kept here because the file's lock may be held by a thread
     /// that is blocked on the disk.
@@ -88,6 +103,7 @@ pub(crate) enum Call {
         snapshots: Vec<Snapshot>,
         keep: Retention,
         bytes: usize,
+        may_wait: bool,
         reply: ReplySender<Vec<Saved>>,
     },
     Delete {
@@ -118,6 +134,7 @@ impl StoreContext {
             damaged: AtomicU64::new(file.lost),
             file_bytes: AtomicU64::new(file.paged.len()),
             file: RwLock::new(File::Open(file)),
+            presence: Presence::default(),
             closed: AtomicBool::new(false),
             opened: AtomicU64::new(0),
             failed: AtomicBool::new(false),
@@ -197,6 +214,8 @@ struct Group {
     changes: Vec<Change>,
     waiters: Vec<Waiter>,
     bytes: usize,
+    /// Whether a call must not wait for others.
+    is_urgent: bool,
     reopen: bool,
     shutdown: Vec<oneshot::Sender<()>>,
     /// A purge, which ends the group.
@@ -211,7 +230,9 @@ pub(crate) struct Worker {
     /// The reason that writing has stopped, if it has.
     failed: Option<String>,
     /// When to retry re-encrypting the file, after a failure.
-    rekey_at: Option<tokio::time::Instant>,
+    rekey_at: Option<Instant>,
+    /// The first key that is not in the filter yet.
+    unscanned: Option<Vec<u8>>,
 }
 
 impl Worker {
@@ -220,7 +241,7 @@ impl Worker {
         place: StoreLocation,
         options: SnapshotOptions,
     ) -> Self {
-        Self { shared, place, options, failed: None, rekey_at: None }
+        Self { shared, place, options, failed: None, rekey_at: None, unscanned: Some(Vec::new()) }
     }
 
     /// Runs until the store is shut down or dropped.
@@ -229,9 +250,22 @@ impl Worker {
         mut calls: mpsc::UnboundedReceiver<Call>,
         lock: Box<dyn DiskLock>,
     ) {
-        while let Some(call) = self.next_call(&mut calls).await {
+        let mut collect_until = Instant::now();
+        loop {
+            while self.scan() && calls.is_empty() && !calls.is_closed() {
+                yield_now().await;
+            }
+            let Some(call) = self.next_call(&mut calls).await else { break };
             let mut group = Group::default();
             self.take(&mut group, call);
+            while !group.is_urgent
+                && group.changes.len() < BATCH_SAVES
+                && group.bytes < MAX_GROUP_BYTES
+                && Instant::now() < collect_until
+                && let Ok(Some(call)) = timeout_at(collect_until, calls.recv()).await
+            {
+                self.take(&mut group, call);
+            }
             while group.bytes < MAX_GROUP_BYTES
                 && group.shutdown.is_empty()
                 && group.purge.is_none()
@@ -239,7 +273,9 @@ impl Worker {
             {
                 self.take(&mut group, call);
             }
+            let began = Instant::now();
             self.perform(&mut group);
+            collect_until = began + (began.elapsed() * BATCH_FACTOR).min(MAX_BATCH_DELAY);
             if let Some((keep, reply)) = group.purge.take() {
                 drop(reply.send(self.purge(&keep)));
             }
@@ -261,8 +297,10 @@ impl Worker {
     }
 
     fn take(&self, group: &mut Group, call: Call) {
+        group.is_urgent |= !matches!(call, Call::Save { may_wait: true, .. });
         match call {
-            Call::Save { snapshots, keep, bytes, reply } => {
+            Call::Save { snapshots, keep, bytes, reply, .. } => {
+                snapshots.iter().for_each(|it| self.shared.presence.add(&it.entity));
                 self.shared.queued_bytes.fetch_sub(bytes, Ordering::AcqRel);
                 let rows = snapshots.into_iter().map(|snapshot| self.encode(&snapshot)).collect();
                 group.changes.push(Change::Save(rows, keep));
@@ -394,6 +432,7 @@ impl Worker {
             return;
         }
         tracing::warn!(reason, path = %self.place.path.display(), "reopening the snapshot store");
+        self.restart_scan();
         self.shared.discard_for(File::Broken(SnapshotError::Closed));
         let opened = self.place.open(verify);
         if let Ok(file) = &opened {

@@ -8,6 +8,7 @@ mod encryption;
 mod golden;
 mod integrity;
 mod support;
+mod work;
 
 use std::{panic, sync::Arc};
 

@@ -135,7 +135,12 @@ impl Incarnation {
                 false => Cleanup::default(),
             };
             let retention = Retention::newest(keep(mailbox, &cleanup));
-            match shared.snapshots.save(vec![snapshot.clone()], retention).await {
+            // The deletion of events waits for the snapshot.
+            let saving = match was_deleted || mailbox.kind.settings().delete_events {
+                true => shared.snapshots.save(vec![snapshot.clone()], retention),
+                false => shared.snapshots.save_batched(vec![snapshot.clone()], retention),
+            };
+            match saving.await {
                 Ok(saved) => {
                     tracing::debug!(entity = %mailbox.id, %seq, "snapshot saved");
                     if let Some(saved) = saved.first() {

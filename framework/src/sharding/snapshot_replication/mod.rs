@@ -351,7 +351,7 @@ impl SnapshotReplicator {
                     return;
                 }
                 let keep = Retention::newest(usize::try_from(keep).unwrap_or(usize::MAX));
-                match self.snapshots.save(vec![snapshot], keep).await {
+                match self.snapshots.save_batched(vec![snapshot], keep).await {
                     Ok(saved) => {
                         if let Some(Saved { oldest }) = saved.first().copied() {
                             self.send(from, Priority::Control, &Frame::Saved { id, oldest });
