@@ -3,38 +3,63 @@
 //! Each batch becomes an immutable, sorted layer, so readers need no lock. A shard merges layers of
 //! similar size, which keeps their number logarithmic.
 
-use std::{cmp::Ordering, collections::BinaryHeap, slice, sync::Arc};
+use std::{
+    cmp::Ordering,
+    collections::{BinaryHeap, binary_heap::PeekMut},
+    slice,
+    sync::Arc,
+};
 
 /// A key with its new value, or with `None` if it was removed.
-pub(super) type Entry = (Arc<[u8]>, Option<Arc<[u8]>>);
+pub(super) type Entry<'a> = (&'a [u8], Option<&'a [u8]>);
 
-/// The memory that an entry needs in addition to its key and value.
-const ENTRY_BYTES: usize = 80;
+/// The offsets of an entry's key, value and end in its layer.
+struct Slot {
+    key: usize,
+    value: usize,
+    /// 0 if the key was removed. No key is empty, so no value ends there.
+    end: usize,
+}
 
+#[derive(Default)]
 pub(super) struct Layer {
-    entries: Vec<Entry>,
+    /// All keys and values in one allocation, which a merge reads sequentially.
+    data: Vec<u8>,
+    slots: Vec<Slot>,
     /// The number of the newest batch in the layer.
     pub(super) revision: u64,
-    pub(super) bytes: usize,
 }
 
 impl Layer {
-    /// Creates a layer from entries that are sorted by key.
-    pub(super) fn new(entries: Vec<Entry>, revision: u64) -> Self {
-        let size = |(key, value): &Entry| {
-            ENTRY_BYTES + key.len() + value.as_ref().map_or(0, |value| value.len())
-        };
-        Self { bytes: entries.iter().map(size).sum(), entries, revision }
+    /// Appends entries that are sorted by key.
+    pub(super) fn with<'a>(mut self, entries: impl Iterator<Item = Entry<'a>>) -> Self {
+        for (key, value) in entries {
+            let start = self.data.len();
+            self.data.extend_from_slice(key);
+            self.data.extend_from_slice(value.unwrap_or_default());
+            let end = value.map_or(0, |_| self.data.len());
+            self.slots.push(Slot { key: start, value: start + key.len(), end });
+        }
+        self
     }
 
-    pub(super) fn get(&self, key: &[u8]) -> Option<&Entry> {
-        let at = self.entries.binary_search_by(|(known, _)| (**known).cmp(key)).ok()?;
-        self.entries.get(at)
+    /// Returns the memory that the layer takes.
+    pub(super) fn bytes(&self) -> usize {
+        self.data.capacity() + self.slots.capacity() * size_of::<Slot>()
     }
 
-    fn range(&self, low: &[u8], high: &[u8]) -> &[Entry] {
-        let rest = &self.entries[self.entries.partition_point(|(key, _)| **key < *low)..];
-        &rest[..rest.partition_point(|(key, _)| **key < *high)]
+    fn entry(&self, slot: &Slot) -> Entry<'_> {
+        (&self.data[slot.key..slot.value], self.data.get(slot.value..slot.end))
+    }
+
+    pub(super) fn get(&self, key: &[u8]) -> Option<Entry<'_>> {
+        let at = self.slots.binary_search_by(|slot| self.entry(slot).0.cmp(key)).ok()?;
+        Some(self.entry(&self.slots[at]))
+    }
+
+    fn range(&self, low: &[u8], high: &[u8]) -> &[Slot] {
+        let rest = &self.slots[self.slots.partition_point(|slot| self.entry(slot).0 < low)..];
+        &rest[..rest.partition_point(|slot| self.entry(slot).0 < high)]
     }
 }
 
@@ -42,10 +67,14 @@ impl Layer {
 /// Layers up to revision `frozen` are being written to the file, and are left alone.
 pub(super) fn absorb(layers: &mut Vec<Arc<Layer>>, mut new: Layer, frozen: u64) -> Layer {
     while let Some(old) =
-        layers.pop_if(|old| old.revision > frozen && old.entries.len() <= 2 * new.entries.len())
+        layers.pop_if(|old| old.revision > frozen && old.bytes() <= 2 * new.bytes())
     {
-        let merged = Merge::of([&old.entries[..], &new.entries[..]], false);
-        new = Layer::new(merged.cloned().collect(), new.revision);
+        let empty = Layer {
+            data: Vec::with_capacity(old.data.len() + new.data.len()),
+            slots: Vec::with_capacity(old.slots.len() + new.slots.len()),
+            revision: new.revision,
+        };
+        new = empty.with(Merge::of([&*old, &new].map(|it| (it, &it.slots[..])), false));
     }
     new
 }
@@ -60,25 +89,32 @@ impl<'a> Merge<'a> {
         (low, high): (&[u8], &[u8]),
         is_reversed: bool,
     ) -> Self {
-        Self::of(layers.map(|layer| layer.range(low, high)), is_reversed)
+        Self::of(layers.map(|layer| (&**layer, layer.range(low, high))), is_reversed)
     }
 
-    fn of(runs: impl IntoIterator<Item = &'a [Entry]>, is_reversed: bool) -> Self {
-        let runs = runs.into_iter().enumerate();
-        Self(runs.filter_map(|(rank, run)| Head::first(run.iter(), rank, is_reversed)).collect())
+    fn of(runs: impl IntoIterator<Item = (&'a Layer, &'a [Slot])>, is_reversed: bool) -> Self {
+        let heads = runs.into_iter().enumerate().filter_map(|(rank, (layer, slots))| {
+            let mut head =
+                Head { entry: (&[], None), layer, rest: slots.iter(), rank, is_reversed };
+            head.advance().then_some(head)
+        });
+        Self(heads.collect())
     }
 
-    fn pop(&mut self) -> Option<&'a Entry> {
-        let Head { entry, rest, rank, is_reversed } = self.0.pop()?;
-        self.0.extend(Head::first(rest, rank, is_reversed));
+    fn pop(&mut self) -> Option<Entry<'a>> {
+        let mut head = self.0.peek_mut()?;
+        let entry = head.entry;
+        if !head.advance() {
+            PeekMut::pop(head);
+        }
         Some(entry)
     }
 }
 
 impl<'a> Iterator for Merge<'a> {
-    type Item = &'a Entry;
+    type Item = Entry<'a>;
 
-    fn next(&mut self) -> Option<&'a Entry> {
+    fn next(&mut self) -> Option<Entry<'a>> {
         let entry = self.pop()?;
         while self.0.peek().is_some_and(|older| older.entry.0 == entry.0) {
             self.pop();
@@ -89,22 +125,24 @@ impl<'a> Iterator for Merge<'a> {
 
 /// The next entry of a layer. The greatest head is the one to return first.
 struct Head<'a> {
-    entry: &'a Entry,
-    rest: slice::Iter<'a, Entry>,
+    entry: Entry<'a>,
+    layer: &'a Layer,
+    rest: slice::Iter<'a, Slot>,
     rank: usize,
     is_reversed: bool,
 }
 
-impl<'a> Head<'a> {
-    fn first(mut rest: slice::Iter<'a, Entry>, rank: usize, is_reversed: bool) -> Option<Self> {
-        let entry = if is_reversed { rest.next_back() } else { rest.next() }?;
-        Some(Self { entry, rest, rank, is_reversed })
+impl Head<'_> {
+    /// Moves to the layer's next entry, and returns whether there is one.
+    fn advance(&mut self) -> bool {
+        let next = if self.is_reversed { self.rest.next_back() } else { self.rest.next() };
+        next.inspect(|slot| self.entry = self.layer.entry(slot)).is_some()
     }
 }
 
 impl Ord for Head<'_> {
     fn cmp(&self, other: &Self) -> Ordering {
-        let by_key = self.entry.0.cmp(&other.entry.0);
+        let by_key = self.entry.0.cmp(other.entry.0);
         if self.is_reversed { by_key } else { by_key.reverse() }.then(self.rank.cmp(&other.rank))
     }
 }

@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::{
     error::Result,
     key,
-    layer::Entry,
+    layer::Layer,
     layout::{self, Derived, Space, StoredRow, StoredSum, decode_row},
     query::{Row, Source},
     schema::Schema,
@@ -159,9 +159,9 @@ impl Transaction {
         Self { snapshot, schema, shard: shard.0.to_be_bytes(), changes: BTreeMap::new() }
     }
 
-    /// Returns the changes, sorted by key.
-    pub(super) fn into_entries(self) -> Vec<Entry> {
-        self.changes.into_iter().map(|(key, value)| (key.into(), value)).collect()
+    /// Returns the changes.
+    pub(super) fn into_layer(self) -> Layer {
+        Layer::default().with(self.changes.iter().map(|(key, value)| (&key[..], value.as_deref())))
     }
 
     /// Removes all rows of an entity.

@@ -9,7 +9,7 @@ use duractor::{Action, Batch, Change, Resume, Sink, SinkError, Worker, encryptio
 
 use super::{
     error::{ReadError, Result},
-    layer::{Layer, absorb},
+    layer::absorb,
     query::{Key, Row},
     reader::Versions,
     rows::{EventContext, Rows, Transaction},
@@ -200,6 +200,6 @@ fn apply<V>(
         let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("unknown");
         Err(SinkError::rejected(format!("the handler panicked: {text}")))
     })?;
-    let new = absorb(&mut layers, Layer::new(transaction.into_entries(), 0), basis.frozen);
+    let new = absorb(&mut layers, transaction.into_layer(), basis.frozen);
     Ok(store.state().commit(basis, (layers, new), through, erases)?)
 }

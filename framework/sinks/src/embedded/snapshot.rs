@@ -105,13 +105,13 @@ impl Snapshot {
     }
 
     pub(super) fn layer_bytes(&self) -> usize {
-        self.layers().map(|layer| layer.bytes).sum()
+        self.layers().map(|layer| layer.bytes()).sum()
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Arc<[u8]>>> {
         let layers = &self.shard(layout::split_shard(key)?.1)?.layers;
         match layers.iter().rev().find_map(|layer| layer.get(key)) {
-            Some((_, value)) => Ok(value.clone()),
+            Some((_, value)) => Ok(value.map(Arc::from)),
             None => self.base.get(key),
         }
     }
@@ -139,9 +139,9 @@ impl Snapshot {
                 let (key, mut value) = (key.value(), Some(value.value()));
                 let is_due = |other: &[u8]| if is_reversed { other >= key } else { other <= key };
                 while let Some((changed, new)) = changes.next_if(|(other, _)| is_due(other)) {
-                    if **changed == *key {
-                        value = new.as_deref();
-                    } else if !goes_on(changed, new.as_deref()) {
+                    if changed == key {
+                        value = new;
+                    } else if !goes_on(changed, new) {
                         return Ok(());
                     }
                 }
@@ -149,7 +149,7 @@ impl Snapshot {
                     return Ok(());
                 }
             }
-            let _ = changes.all(|(key, value)| goes_on(key, value.as_deref()));
+            let _ = changes.all(|(key, value)| goes_on(key, value));
             Ok(())
         })?;
         result.map(drop)

@@ -142,7 +142,7 @@ impl Writer {
         let file = &snapshot.base.file;
         let written = self.write(file, &self.header(snapshot.origin, progress)?, &mut |put| {
             let mut changes = Merge::new(snapshot.layers(), DATA, false);
-            changes.try_for_each(|(key, value)| put(key, value.as_deref()))
+            changes.try_for_each(|(key, value)| put(key, value))
         });
         if written.is_err() {
             // After a failed sync, the file's contents on disk are unknown.

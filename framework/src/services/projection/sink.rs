@@ -68,7 +68,8 @@ pub trait Sink<V>: Send + Sync + 'static {
 
     /// Makes the applied batches durable, if [`apply`](Self::apply) does not. It is called within
     /// a second of a batch, before the worker stops, and before the cluster relies on a position.
-    /// The worker of a local sink continues with its other calls during the first kind.
+    /// The worker of a local sink continues with its other calls during the first kind. If those
+    /// flushes take more than 100 ms, they are up to 8 seconds apart.
     ///
     /// # Errors
     ///

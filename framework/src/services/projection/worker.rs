@@ -54,6 +54,9 @@ const MAX_RECORDS_AHEAD: usize = 1000;
 /// The same limit in payload bytes.
 const MAX_BYTES_AHEAD: usize = 1 << 20;
 
+/// The longest interval between the flushes of a local sink, in seconds.
+const MAX_FLUSH_PERIOD: u64 = 8;
+
 /// What the workers of one version share on a node.
 pub(super) struct Team {
     pub(super) plan: Plan,
@@ -328,6 +331,7 @@ impl Run<'_> {
             _ => Fuse::terminated(),
         });
         let mut flushing = Fuse::terminated();
+        let (mut flush_began, mut flush_from) = (shared.start, shared.start);
         let mut goal = Some((end, Instant::now()));
         let mut recheck_at = Instant::now() + RECHECK_INTERVAL;
         let mut checked = session.at;
@@ -364,7 +368,8 @@ impl Run<'_> {
                     true => session.read_due().await,
                     false => return Ok(true),
                 },
-                () = at(save_at) => if plan.reader.is_local {
+                () = at(save_at.map(|it| it.max(flush_from))) => if plan.reader.is_local {
+                    flush_began = Instant::now();
                     (flushing, session.save_at) = (self.flush(session.at).fuse(), None);
                     Ok(())
                 } else {
@@ -373,6 +378,7 @@ impl Run<'_> {
                 },
                 flushed = &mut flushing => {
                     session.flushed(flushed?);
+                    flush_from = shared.start + next_flush(shared.start.elapsed(), flush_began.elapsed());
                     session.read_due().await
                 }
                 () = at(Some(recheck_at).filter(|_| needs_recheck)) => {
@@ -396,6 +402,14 @@ impl Run<'_> {
             tokio::task::yield_now().await;
         }
     }
+}
+
+/// Returns the uptime before which a local sink is not flushed again. A flush rewrites whole pages,
+/// so a sink whose flushes take more than a tenth of the time gets fewer and larger ones. The
+/// periods are powers of two, so that all shards still flush together.
+fn next_flush(uptime: Duration, took: Duration) -> Duration {
+    let period = ((took * 10).as_secs() + 1).min(MAX_FLUSH_PERIOD).next_power_of_two();
+    Duration::from_secs(if period == 1 { 0 } else { (uptime.as_secs() / period + 1) * period })
 }
 
 async fn at(time: Option<Instant>) {
@@ -445,5 +459,16 @@ impl Feed {
                 page = self.read(), if !is_full => self.ahead.push_back(page),
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slow_flushes_are_further_apart_up_to_a_limit() {
+        let next = |ms| next_flush(Duration::from_millis(16_500), Duration::from_millis(ms));
+        assert_eq!([99, 100, 250, 400, 60_000].map(|ms| next(ms).as_secs()), [0, 18, 20, 24, 24]);
     }
 }
