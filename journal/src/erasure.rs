@@ -101,7 +101,7 @@ pub fn register_of(shard: ShardId, shards: impl Into<ShardMap>) -> EntityId {
 ///
 /// Returns any read error.
 pub async fn is_erased(journal: &dyn Journal, entity: &EntityId) -> Result<bool, JournalError> {
-    Ok(journal.head(entity).await? == Head::ERASED)
+    Ok(journal.head_from(entity, Seq::MAX).await? == Head::ERASED)
 }
 
 /// Commits an erasure into a journal on which no node runs, unless it is already recorded. A node

@@ -184,6 +184,7 @@ impl ReplayRange {
 ///   every replayed or tailed record. They are [`submit`](Journal::submit),
 ///   [`submit_early`](Journal::submit_early), [`append`](Journal::append),
 ///   [`append_all`](Journal::append_all), [`import`](Journal::import),
+///   [`head_from`](Journal::head_from),
 ///   [`entities_with_last_event`](Journal::entities_with_last_event), [`follow`](Journal::follow)
 ///   and [`backlog`](Journal::backlog). A wrapper that does not intercept their data can forward
 ///   them too, because the wrapped journal may have faster versions.
@@ -397,6 +398,17 @@ pub trait Journal: Send + Sync + 'static {
     /// are deleted.
     fn head(&self, entity: &EntityId) -> BoxFuture<'static, Result<Head, JournalError>>;
 
+    /// Like [`head`](Self::head), but `deleted_to` may be too low if it is below `from`. A journal
+    /// then need not read the entity's older history.
+    fn head_from(
+        &self,
+        entity: &EntityId,
+        from: Seq,
+    ) -> BoxFuture<'static, Result<Head, JournalError>> {
+        let _ = from;
+        self.head(entity)
+    }
+
     /// Durably deletes the entity's events up to and including `to`, or up to its last event if
     /// `to` is greater. The highest sequence number is preserved, and disk space is reclaimed
     /// later.
@@ -439,7 +451,7 @@ pub trait Journal: Send + Sync + 'static {
             for entity in self.entities(shard, after, max).await? {
                 let mut name = None;
                 if entity.kind() == kind {
-                    let last = ReplayRange::from(self.head(&entity).await?.last_seq);
+                    let last = ReplayRange::from(self.head_from(&entity, Seq::MAX).await?.last_seq);
                     name = match self.replay(&entity, last).next().await {
                         None | Some(Err(JournalError::Corrupt(_))) => None,
                         Some(records) => records?.pop().map(|record| record.event.name),

@@ -7,5 +7,5 @@ use duractor_journal::{EntityId, Journal, Seq};
 pub(crate) async fn is_obsolete(journal: &dyn Journal, entity: &EntityId, seq: Seq) -> bool {
     let Some(purger) = journal.purger() else { return false };
     purger.registered(journal.shard_map().of(entity)).await.is_ok_and(|last| last > Seq::ZERO)
-        && journal.head(entity).await.is_ok_and(|head| head.deleted_to > seq)
+        && journal.head_from(entity, seq).await.is_ok_and(|head| head.deleted_to > seq)
 }

@@ -35,7 +35,7 @@ use crate::{
     error::JournalError,
     follow::{Backlog, Filter, Pages},
     histogram::Histogram,
-    id::{EntityId, Position, ShardId},
+    id::{EntityId, Position, Seq, ShardId},
     journal::{Head, ListedEntity, RecordChunks, ReplayRange},
     shard_map::SharedShardMap,
     tier::Tier,
@@ -303,16 +303,18 @@ impl NodeLog {
         Box::pin(chunks)
     }
 
-    /// Returns the entity's head as of the applied entries.
+    /// Returns the entity's head as of the applied entries. It may omit deletions before `from`.
     pub(crate) fn head(
         &self,
         entity: &EntityId,
+        from: Seq,
     ) -> impl Future<Output = Result<Head, JournalError>> + Send + use<> {
         let (shared, entity) = (self.shared.clone(), entity.clone());
         async move {
             shared.check_not_closed()?;
             let files = shared.files.clone();
-            cached_first(&shared.env, move |access| files.now().head(&entity, access)).await
+            let find = move |access| files.now().find(&entity, from, access);
+            Ok(cached_first(&shared.env, find).await?.0)
         }
     }
 

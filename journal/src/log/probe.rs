@@ -178,7 +178,7 @@ impl Probe {
 
     /// Returns an entity's head.
     pub async fn head(&self, entity: &EntityId) -> Result<Head, JournalError> {
-        self.log.head(entity).await
+        self.log.head(entity, Seq::ZERO).await
     }
 
     /// Returns a shard's current records in commit order.

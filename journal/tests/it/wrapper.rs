@@ -12,12 +12,13 @@ use futures_util::future::BoxFuture;
 
 /// The defaulted methods that call the wrapper's own methods. The documentation of `Journal` lists
 /// them too.
-const DERIVED: [&str; 8] = [
+const DERIVED: [&str; 9] = [
     "append",
     "append_all",
     "backlog",
     "entities_with_last_event",
     "follow",
+    "head_from",
     "import",
     "submit",
     "submit_early",

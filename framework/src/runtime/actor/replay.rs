@@ -52,13 +52,14 @@ pub(super) async fn replay(
     if core.seq() == base {
         // No events follow the snapshot. Check whether the stream ends here or later events were
         // deleted.
-        let head = journal.head(&mailbox.id).await.map_err(halt)?;
+        let head = journal.head_from(&mailbox.id, base).await.map_err(halt)?;
         if head == Head::ERASED {
             return Err(Halt::Refuse(AskError::Erased { entity: mailbox.id.clone() }));
         }
         // On a follower, new events may have arrived since the replay.
         let is_complete = if may_lag { head.deleted_to <= base } else { head.last_seq == base };
         if !is_complete {
+            let head = journal.head(&mailbox.id).await.map_err(halt)?;
             let reason = format!(
                 "the entity has events up to {}, those up to {} are deleted, and the newest \
                  usable snapshot is at {base}",

@@ -46,7 +46,7 @@ pub(super) async fn clean_wakeup_index(
 ) -> Result<(), AskError> {
     let journal = &service.shared.journal;
     let index = wakeup_index_of(shard, &service.map())?;
-    if journal.head(&index).await.map_err(AskError::journal)?.last_seq == Seq::ZERO {
+    if journal.head_from(&index, Seq::MAX).await.map_err(AskError::journal)?.last_seq == Seq::ZERO {
         return Ok(());
     }
     let kind = service.shared.registry(index.kind()).ok_or(AskError::ShuttingDown)?;

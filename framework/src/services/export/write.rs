@@ -178,7 +178,9 @@ async fn record_gaps(
         if is_reserved(kind) || recorded.contains(&kind) || is_superseded() {
             continue;
         }
-        if shared.journal.head(entity).await.map_err(AskError::journal)?.last_seq < *to {
+        if shared.journal.head_from(entity, Seq::MAX).await.map_err(AskError::journal)?.last_seq
+            < *to
+        {
             gaps::record_skip(shared, kind, shard).await?;
             recorded.push(kind);
         }

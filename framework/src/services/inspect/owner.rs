@@ -214,7 +214,9 @@ async fn retry(
     (number, force): (Option<u64>, bool),
     until: Option<Instant>,
 ) -> Result<Option<Vec<(u64, Retry)>>, AskError> {
-    if shared.journal.head(entity).await.map_err(AskError::journal)?.last_seq == Seq::ZERO {
+    if shared.journal.head_from(entity, Seq::MAX).await.map_err(AskError::journal)?.last_seq
+        == Seq::ZERO
+    {
         return Ok(None);
     }
     let unavailable = |reason| AskError::Unavailable { shard, reason };
@@ -321,7 +323,7 @@ async fn prepared(shared: &NodeContext, shard: ShardId) -> Result<Vec<Transactio
 
 /// Returns the time of an entity's last event, if that is a preparation.
 async fn prepared_at(shared: &NodeContext, entity: &EntityId) -> Option<Timestamp> {
-    let last = shared.journal.head(entity).await.ok()?.last_seq.max(Seq(1));
+    let last = shared.journal.head_from(entity, Seq::MAX).await.ok()?.last_seq.max(Seq(1));
     let record =
         shared.journal.replay(entity, ReplayRange::from(last)).next().await?.ok()?.pop()?;
     (&*record.event.name == "duractor.prepared").then_some(record.timestamp)

@@ -110,7 +110,9 @@ fn size((header, payload): &(EventHeader, Option<Bytes>)) -> usize {
 /// Reads the current state or, if that cannot be recovered, the last one that can. Replies with
 /// `None` if nothing is stored.
 pub(super) async fn state(shared: &NodeContext, entity: &EntityId) -> Result<Reply, AskError> {
-    if shared.journal.head(entity).await.map_err(AskError::journal)?.last_seq == Seq::ZERO {
+    if shared.journal.head_from(entity, Seq::MAX).await.map_err(AskError::journal)?.last_seq
+        == Seq::ZERO
+    {
         return Reply::of(&None::<StoredState>);
     }
     let (found, mut error) = match shared.registry(entity.kind()) {

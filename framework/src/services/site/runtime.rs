@@ -281,7 +281,14 @@ impl SiteRuntime {
     pub fn shape_count(&self) -> Pending<'_, u64> {
         Box::pin(async {
             let entity = schemas::store::entity(self.shared.map.initial())?;
-            Ok(self.shared.journal.head(&entity).await.map_err(AskError::journal)?.last_seq.0)
+            Ok(self
+                .shared
+                .journal
+                .head_from(&entity, Seq::MAX)
+                .await
+                .map_err(AskError::journal)?
+                .last_seq
+                .0)
         })
     }
 

@@ -221,11 +221,9 @@ pub(crate) fn decode_shards(payload: &[u8]) -> Option<Vec<ShardRow>> {
 
 /// Decodes a directory page into hashes and the offsets of their `Entity` frames.
 pub(crate) fn decode_page(payload: &[u8]) -> Option<Vec<(u64, u64)>> {
-    let row = |bytes: &[u8]| {
-        let (hash, at) = bytes.split_at(8);
-        Some((u64::from_le_bytes(hash.try_into().ok()?), u64::from_le_bytes(at.try_into().ok()?)))
-    };
-    payload.chunks_exact(ROW_BYTES).map(row).take_while(|r| *r != Some((0, 0))).collect()
+    let rows = payload.as_chunks::<ROW_BYTES>().0.iter().map(|row| u128::from_le_bytes(*row));
+    let used = rows.clone().position(|row| row == 0).unwrap_or(rows.len());
+    Some(rows.take(used).map(|row| (row as u64, (row >> 64) as u64)).collect())
 }
 
 /// Encodes an `Entity` frame.

@@ -21,4 +21,5 @@ pub(crate) mod read_mode;
 pub(crate) mod scan;
 pub(crate) mod seal;
 pub(crate) mod sealed;
+pub(crate) mod summary;
 pub(crate) mod tier;

@@ -14,8 +14,9 @@
 //! Trailer                                                where the above are
 //! ```
 //!
-//! Everything is stored in frames, so everything is checksummed and bound to its offset. Only the
-//! `Shards` rows stay in memory. A lookup reads one Entity frame and one or two directory pages;
+//! Everything is stored in frames, so everything is checksummed and bound to its offset. The
+//! `Shards` rows stay in memory, and the newer files also have a [`Summary`]. Without one, a lookup
+//! reads one Entity frame and one or two directory pages;
 //! hashes are uniformly distributed, so the page is found by interpolation. The lookup checks the
 //! [Bloom filter](crate::log::format::bloom) first, and ends there for most files because they do
 //! not contain the entity.
@@ -29,7 +30,7 @@
 use std::{
     path::PathBuf,
     sync::{
-        Arc, OnceLock,
+        Arc, OnceLock, PoisonError, RwLock,
         atomic::{AtomicBool, AtomicU64},
     },
 };
@@ -47,6 +48,7 @@ use super::{
     index::{BatchLocation, EntityIndex},
     packed::Unpacked,
     read_mode::{ReadMiss, ReadMode},
+    summary::Summary,
     tier::{
         claims::Claims,
         objects::{Objects, Streams},
@@ -68,6 +70,9 @@ use crate::{
 /// The rows of a directory page: hashes and `Entity` frame offsets.
 type Rows = Vec<(u64, u64)>;
 
+/// The size within which most `Entity` frames end.
+const ENTITY_BYTES: usize = 256;
+
 /// A sealed file, open for reading.
 pub(crate) struct Sealed {
     pub path: PathBuf,
@@ -87,6 +92,9 @@ pub(crate) struct Sealed {
     pub counted: AtomicBool,
     /// The file's place in each of the current set's filters, by [scope](Scope).
     pub filtered: [Filtered; Scope::ALL.len()],
+    summary: RwLock<Option<Summary>>,
+    /// Whether the file is among those that should have a summary.
+    pub is_summarized: AtomicBool,
     /// The same as `file`, if the file is [tiered](super::tier). `len` is then its local part's.
     pub objects: Option<Arc<Objects>>,
     /// The key of the newest event's time, once it has been read.
@@ -150,6 +158,8 @@ impl Sealed {
             dead: AtomicU64::new(0),
             counted: AtomicBool::new(false),
             filtered: Default::default(),
+            summary: RwLock::default(),
+            is_summarized: AtomicBool::new(false),
             objects: None,
             newest: OnceLock::new(),
         };
@@ -236,10 +246,14 @@ impl Sealed {
         access: ReadMode,
     ) -> Result<Option<EntityIndex>, ReadMiss> {
         let hash = entity.hash64();
-        if !self.may_contain(hash, access)? {
-            return Ok(None);
-        }
-        let Some((mut page, mut rows)) = self.search(hash, access)? else { return Ok(None) };
+        let find = |summary: &Summary| summary.find(hash);
+        let known = self.summary.read().unwrap_or_else(PoisonError::into_inner).as_ref().map(find);
+        let found = match known {
+            Some(page) => page.map(|page| (page, Rows::new())),
+            None if self.may_contain(hash, access)? => self.search(hash, access)?,
+            None => None,
+        };
+        let Some((mut page, mut rows)) = found else { return Ok(None) };
         loop {
             if rows.is_empty() {
                 rows = self.page(page, access)?;
@@ -256,6 +270,23 @@ impl Sealed {
             }
             rows.clear();
         }
+    }
+
+    /// Reads the summary of a file that has a filter. Returns `None` if a page is unreadable.
+    pub(crate) fn read_summary(&self, is_stopped: impl Fn() -> bool) -> Option<Summary> {
+        let pages = self.trailer.pages as usize;
+        let (mut filter, mut last_hashes) = (Vec::with_capacity(pages), Vec::with_capacity(pages));
+        for page in (0..self.trailer.pages).take_while(|_| !is_stopped()) {
+            let offset = self.trailer.filter + page * FILTER_BYTES as u64;
+            let decode = |payload: &[u8]| payload.try_into().ok();
+            filter.push(self.frame_of_size(offset, FILTER_BYTES, Kind::Directory, decode).ok()?);
+            last_hashes.push(self.page(page, ReadMode::Blocking).ok()?.last()?.0);
+        }
+        (filter.len() == pages).then_some(Summary { filter, last_hashes })
+    }
+
+    pub(crate) fn set_summary(&self, summary: Option<Summary>) {
+        *self.summary.write().unwrap_or_else(PoisonError::into_inner) = summary;
     }
 
     /// Returns whether the file may contain an entity with this hash, according to the Bloom
@@ -380,6 +411,6 @@ impl Sealed {
         offset: u64,
         access: ReadMode,
     ) -> Result<(EntityId, EntityIndex), ReadMiss> {
-        self.frame((offset, PAGE_BYTES), Kind::Entity, access, decode_entity)
+        self.frame((offset, ENTITY_BYTES), Kind::Entity, access, decode_entity)
     }
 }

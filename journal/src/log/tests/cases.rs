@@ -19,7 +19,7 @@ async fn open_group(disk: &CrashDisk, seed: u64) -> (Opened, GroupLog) {
 
 /// Returns the last sequence number of entity `n` of shard 0.
 async fn last_seq(log: &NodeLog, n: usize) -> u64 {
-    log.head(&entity(0, n)).await.unwrap().last_seq.0
+    log.head(&entity(0, n), Seq::ZERO).await.unwrap().last_seq.0
 }
 
 /// Applied markers piggyback on other group commits.
@@ -474,7 +474,7 @@ async fn partially_applied_entry_survives_replacement_of_corrupted_files() {
     log.maintain().await.unwrap();
     log.shutdown().await;
     let ((log, _requests), group) = open_group(&disk, 3).await;
-    log.head(&entity(0, 0)).await.unwrap();
+    log.head(&entity(0, 0), Seq::ZERO).await.unwrap();
     let current = disk.names().into_iter().filter(|name| name.ends_with(".log")).min().unwrap();
     let sealed = disk.names().into_iter().find(|name| name.ends_with(".sealed")).unwrap();
     let file = disk.open(&Path::new("/log").join(sealed)).unwrap();

@@ -145,7 +145,12 @@ impl Group {
         let mut all = Vec::new();
         for (n, stream) in state.streams.iter().enumerate() {
             let id = entity(self.shard, n);
-            let head = log.head(&id).await.expect("the head is readable");
+            let head = log.head(&id, Seq::ZERO).await.expect("the head is readable");
+            assert_eq!(log.head(&id, head.deleted_to).await.ok(), Some(head));
+            assert_eq!(
+                log.head(&id, Seq::MAX).await.ok().map(|it| it.last_seq),
+                Some(head.last_seq)
+            );
             let expected = (stream.events.len() as u64, stream.deleted_to);
             assert_eq!((head.last_seq.0, head.deleted_to.0), expected, "{what}: {id}");
             let records = log.replay(&id, ReplayRange::ALL).try_concat().await.expect("readable");

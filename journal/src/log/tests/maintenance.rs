@@ -51,7 +51,7 @@ impl Fixture {
 
     /// Writes `count` events of 100 bytes, one per entry.
     async fn events(&mut self, of: usize, count: u64) {
-        let first = self.log.head(&entity(0, of)).await.unwrap().last_seq.0;
+        let first = self.log.head(&entity(0, of), Seq::ZERO).await.unwrap().last_seq.0;
         for expected in first..first + count {
             self.write(vec![Op::event(of, expected, vec![5; 100])]).await;
         }
@@ -65,7 +65,7 @@ impl Fixture {
 
     async fn delete(&mut self, of: usize, to: u64) {
         self.write(vec![Op::Delete { entity: of, epoch: 1, to }]).await;
-        assert_eq!(self.log.head(&entity(0, of)).await.unwrap().deleted_to, Seq(to));
+        assert_eq!(self.log.head(&entity(0, of), Seq::ZERO).await.unwrap().deleted_to, Seq(to));
     }
 
     fn applied(&self) -> u64 {
@@ -226,9 +226,12 @@ async fn bloom_filter_skips_directory_for_new_entities() {
     let old = Sealed::open("/log/old".into(), files.remove(0)).unwrap();
     let Trailer { directory, pages, .. } = old.trailer;
     old.file.write_at(directory, &vec![0xff; pages as usize * PAGE_BYTES]).unwrap();
-    assert!(fixture.log.head(&entity(0, 1)).await.is_err(), "the directory should be unreadable");
+    assert!(
+        fixture.log.head(&entity(0, 1), Seq::ZERO).await.is_err(),
+        "the directory should be unreadable"
+    );
     fixture.events(0, 1).await;
-    assert_eq!(fixture.log.head(&entity(0, 0)).await.unwrap().last_seq, Seq(1));
+    assert_eq!(fixture.log.head(&entity(0, 0), Seq::ZERO).await.unwrap().last_seq, Seq(1));
 }
 
 /// Cause: a merge that hit corruption was retried every second, and no other work ran. Consequence:
@@ -468,7 +471,7 @@ async fn groups_release_entries_during_rewrites() {
     }
     // From here on, entries are released only on request.
     while fixture.log.usage().segments < 4 {
-        let expected = fixture.log.head(&entity(0, 0)).await.unwrap().last_seq.0;
+        let expected = fixture.log.head(&entity(0, 0), Seq::ZERO).await.unwrap().last_seq.0;
         fixture.commit(vec![Op::event(0, expected, vec![5; 100])]).await;
     }
     while fixture.requests.try_recv().is_ok() {}
@@ -642,6 +645,31 @@ async fn many_entities_are_sealed_and_searched_for_erasures_with_few_reads() {
     assert_eq!(purge().await.0, 1);
     let (rewritten, reads) = purge().await;
     assert!(rewritten == 0 && reads < 40, "{reads} reads of a directory with 80 pages");
+}
+
+#[tokio::test(start_paused = true)]
+async fn lookup_reads_one_directory_page_and_no_older_history() {
+    let disk = CrashDisk::default();
+    let config = LogConfig { shards: 1, merged_bytes: 0, segment_bytes: 1 << 20, ..config() };
+    let journal = LogJournal::open(config, env(&disk, 1)).await.unwrap();
+    let epoch = journal.claim(ShardId(0)).await.unwrap();
+    let append = |n, expected| {
+        let batch = new_batch(order(n), expected, vec![NewEvent::new("placed", 1, "")]);
+        journal.append(AppendBatch { epoch, ..batch })
+    };
+    for file in 0..8 {
+        append(0, file).await.unwrap();
+        try_join_all((1..=600).map(|n| append(file * 600 + n, 0))).await.unwrap();
+        journal.maintain().await.unwrap();
+    }
+    let before = disk.reads();
+    for n in 1..=4_800 {
+        assert_eq!(journal.head(&order(n)).await.unwrap().last_seq, Seq(1), "entity {n}");
+    }
+    assert_eq!((disk.reads() - before) / 4_800, 2, "a directory page and the entity's frame");
+    let before = disk.reads();
+    assert_eq!(journal.head_from(&order(0), Seq(8)).await.unwrap().last_seq, Seq(8));
+    assert_eq!(disk.reads() - before, 2, "only the newest of its eight files");
 }
 
 /// Each range of a scrub and each page of a listing begins with a seek.

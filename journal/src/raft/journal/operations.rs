@@ -226,10 +226,18 @@ impl Journal for LogJournal {
     }
 
     fn head(&self, entity: &EntityId) -> BoxFuture<'static, Result<Head, JournalError>> {
+        self.head_from(entity, Seq::ZERO)
+    }
+
+    fn head_from(
+        &self,
+        entity: &EntityId,
+        from: Seq,
+    ) -> BoxFuture<'static, Result<Head, JournalError>> {
         let (log, entity, damage_reporter) =
             (self.log.clone(), entity.clone(), self.damage_reporter.clone());
         Box::pin(async move {
-            let head = log.head(&entity).await;
+            let head = log.head(&entity, from).await;
             head.inspect_err(|error| damage_reporter.report(log.map().of(&entity), error))
         })
     }

@@ -1,4 +1,4 @@
-//! Keeping each [`EntityFilter`] up to date with the sealed files.
+//! Keeping each [`EntityFilter`] and [`Summary`] up to date with the sealed files.
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
@@ -6,15 +6,38 @@ use super::Maintenance;
 use crate::log::segment::{
     entity_filter::{EntityFilter, Scope},
     read_mode::ReadMode,
+    summary::Summary,
 };
 
 /// The number of steps in which the files are added after a start.
 const CHANGES: usize = 128;
+/// The memory for all summaries, which is enough for 23 million directory rows.
+const SUMMARY_BYTES: u64 = 32 << 20;
 
 impl Maintenance {
     /// Adds some files to a filter, and returns whether any was due.
     pub(super) fn filter_files(&self) -> bool {
-        Scope::ALL.into_iter().any(|scope| self.extend_filter(scope))
+        Scope::ALL.into_iter().any(|scope| self.extend_filter(scope)) || self.summarize_file()
+    }
+
+    /// Reads the summary of the newest file that should have one, and returns whether one was due.
+    /// Drops the summaries of older files for which the memory no longer suffices.
+    pub(super) fn summarize_file(&self) -> bool {
+        let set = self.shared.files.now();
+        let (mut free, mut due) = (SUMMARY_BYTES, None);
+        for sealed in set.sealed.iter().rev().filter(|it| it.trailer.filter != 0) {
+            if let Some(rest) = free.checked_sub(sealed.trailer.pages * Summary::PAGE_BYTES) {
+                free = rest;
+                if due.is_none() && !sealed.is_summarized.swap(true, Relaxed) {
+                    due = Some(sealed);
+                }
+            } else if sealed.is_summarized.swap(false, Relaxed) {
+                sealed.set_summary(None);
+            }
+        }
+        let Some(sealed) = due.filter(|_| !self.shared.is_stopped()) else { return false };
+        sealed.set_summary(sealed.read_summary(self.paced()));
+        true
     }
 
     /// Lookups keep reading a file that could not be added.

@@ -128,6 +128,8 @@ impl Maintenance {
             set.live.retain(|other| !Arc::ptr_eq(other, live));
         });
         self.remove(&live.path);
+        // This seal may have interrupted a long merge, and most lookups reach the newest file.
+        self.summarize_file();
         Ok(true)
     }
 
