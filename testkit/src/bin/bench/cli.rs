@@ -209,6 +209,10 @@ pub(crate) struct Commands {
     /// the last number of callers. `kept` is relative to the rate before.
     #[arg(long)]
     pub slow_sync_ms: Option<u64>,
+    /// At the end, kill a shard's leader this many times under the last number of callers, whose
+    /// commands then have request ids. Each trial reports the slowest command on the other nodes.
+    #[arg(long, value_parser = count)]
+    pub kills: Option<usize>,
     /// Duration of each measurement, in seconds. An operation that takes longer extends it.
     #[arg(long, default_value_t = 5.0, value_parser = seconds)]
     pub seconds: f64,

@@ -6,12 +6,13 @@ use clap::ValueEnum;
 use futures_util::future::try_join_all;
 
 use super::{
+    failover::{led_by, wait_caught_up},
     service::{Arrivals, CALLER, EVENT_BYTES, Load, Order, READER, ROLE, Seen, WORKFLOWS},
     start::{ask, cluster_row, cpu_seconds, groups_of, setup, start_with},
     workflow::on_temporal,
 };
 use crate::{
-    cli::{Commands, Features},
+    cli::{Commands, Features, Keys},
     prelude::*,
 };
 
@@ -20,6 +21,8 @@ pub(super) const NODES: u32 = 3;
 const LIMIT: Duration = Duration::from_secs(600);
 /// How long a cluster may take to adapt to a slow disk.
 const ADAPTATION: Duration = Duration::from_secs(15);
+/// How long a load runs before and after a kill. A command times out within that time.
+const AROUND_KILL: [Duration; 2] = [Duration::from_secs(3), Duration::from_secs(6)];
 const BALANCE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) async fn run(run: &Run, args: &Commands) -> Result {
@@ -56,6 +59,9 @@ pub(crate) async fn run(run: &Run, args: &Commands) -> Result {
                     run.busy("waiting for the cluster to adapt", sleep(ADAPTATION)).await;
                     bench.compare(("slow_sync_ms", ms), load, before).await?;
                     on::<()>(&cluster, NODES, Order::SlowSyncs(0)).await?;
+                }
+                if let Some((kills, (load, rate))) = args.kills.zip(last) {
+                    bench.kill_leaders(Load { keys: Keys::Mixed, ..load }, kills, rate).await?;
                 }
             }
             cluster.shutdown().await?;
@@ -229,6 +235,34 @@ impl Bench<'_> {
         let rate = self.measure(load, None).await?;
         let row = cluster_row("commands", NODES, &self.args.groups).with(condition, value);
         let row = row.number("before_per_s", before).number("kept", rate / before);
+        self.run.print(row, rate, self.run.probes(EVENT_BYTES, NODES).await?)
+    }
+
+    /// Kills leaders under a load, and prints how long the slowest command of each trial took.
+    async fn kill_leaders(&self, load: Load, kills: usize, rate: f64) -> Result {
+        let (cluster, mut slowest, mut errors) = (self.cluster, Vec::new(), 0);
+        for shard in (0..self.args.groups.shards).cycle().take(kills) {
+            drive(cluster, load).await?;
+            sleep(AROUND_KILL[0]).await;
+            let victim = led_by(cluster, shard).await?;
+            look(cluster).await?;
+            cluster.kill(&[victim]).await?;
+            self.run.busy("failing over", sleep(AROUND_KILL[1])).await;
+            let mut nanos = 0;
+            for node in cluster.nodes().filter(|node| *node != victim) {
+                on::<()>(cluster, node, Order::Drive(None)).await?;
+                let seen: Seen = on(cluster, node, Order::Look).await?;
+                nanos = seen.latencies.iter().map(|(nanos, _)| *nanos).fold(nanos, u64::max);
+                errors += seen.errors.len();
+            }
+            slowest.push(Duration::from_nanos(nanos));
+            cluster.restart(victim).await?;
+            wait_caught_up(cluster, victim).await?;
+        }
+        let row = cluster_row("commands", NODES, &self.args.groups)
+            .with("kills", kills)
+            .quantiles("slowest_", &mut slowest, &[("p50", 0.5), ("worst", 1.0)])
+            .with("errors", errors);
         self.run.print(row, rate, self.run.probes(EVENT_BYTES, NODES).await?)
     }
 

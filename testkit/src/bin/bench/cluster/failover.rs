@@ -93,14 +93,14 @@ async fn restart(cluster: &Cluster, load: &Load, shard: u16) -> Result<Duration>
     Ok(led.iter().map(|group| load.longest_gap(*group, began, end)).max().unwrap_or_default())
 }
 
-async fn led_by(cluster: &Cluster, shard: u16) -> Result<u32> {
+pub(super) async fn led_by(cluster: &Cluster, shard: u16) -> Result<u32> {
     cluster.wait_led(RECOVERY_TIMEOUT).await?;
     let leader = cluster.leader(shard).await;
     leader.map(|(node, _)| node).ok_or_else(|| format!("shard {shard} has no leader").into())
 }
 
 /// Waits until a restarted node has applied what the leaders had applied when it came back.
-async fn wait_caught_up(cluster: &Cluster, node: u32) -> Result {
+pub(super) async fn wait_caught_up(cluster: &Cluster, node: u32) -> Result {
     let end = Instant::now() + RECOVERY_TIMEOUT;
     for shard in 0..cluster.setup().shards {
         let (_, there) = cluster.leader(shard).await.ok_or("a group has no leader")?;
