@@ -115,6 +115,10 @@ impl<V> Drop for EmbeddedSink<V> {
 }
 
 impl<V: Send + 'static> Sink<V> for EmbeddedSink<V> {
+    fn allows_late_flush(&self) -> bool {
+        true
+    }
+
     fn is_local(&self) -> bool {
         true
     }

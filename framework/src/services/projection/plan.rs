@@ -32,6 +32,7 @@ pub(crate) struct Plan {
     pub(super) on_failure: FailurePolicy,
     /// Whether each deletion and erasure needs a batch of its own.
     pub(super) is_chunked: bool,
+    pub(super) allows_late_flush: bool,
     pub(super) sink: Box<dyn DynSink>,
 }
 
@@ -44,7 +45,13 @@ impl Plan {
         let mut filter = spec.query.filter();
         filter.always.push(notice::EVENT.to_owned());
         let reader = Reader { name, version, kinds, filter, is_local };
-        Self { reader, on_failure: spec.on_failure, is_chunked: false, sink: Box::new(spec) }
+        Self {
+            reader,
+            on_failure: spec.on_failure,
+            is_chunked: false,
+            allows_late_flush: spec.sink.allows_late_flush(),
+            sink: Box::new(spec),
+        }
     }
 
     pub(crate) fn of<P: Projection>(projection: P) -> Self {

@@ -68,8 +68,7 @@ pub trait Sink<V>: Send + Sync + 'static {
 
     /// Makes the applied batches durable, if [`apply`](Self::apply) does not. It is called within
     /// a second of a batch, before the worker stops, and before the cluster relies on a position.
-    /// The worker of a local sink continues with its other calls during the first kind. If those
-    /// flushes take more than 100 ms, they are up to 8 seconds apart.
+    /// The worker of a local sink continues with its other calls during the first kind.
     ///
     /// # Errors
     ///
@@ -77,6 +76,12 @@ pub trait Sink<V>: Send + Sync + 'static {
     fn flush(&self, worker: &Worker) -> impl Future<Output = Result<(), SinkError>> + Send {
         let _ = worker;
         ready(Ok(()))
+    }
+
+    /// Returns whether a local sink may be [flushed](Self::flush) up to 8 seconds after a batch, if
+    /// its flushes take more than 100 ms. Defaults to `false`.
+    fn allows_late_flush(&self) -> bool {
+        false
     }
 
     /// Removes everything that this version has from the worker's shard, including its position.

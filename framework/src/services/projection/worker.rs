@@ -378,7 +378,10 @@ impl Run<'_> {
                 },
                 flushed = &mut flushing => {
                     session.flushed(flushed?);
-                    flush_from = shared.start + next_flush(shared.start.elapsed(), flush_began.elapsed());
+                    if plan.allows_late_flush {
+                        let uptime = shared.start.elapsed();
+                        flush_from = shared.start + next_flush(uptime, flush_began.elapsed());
+                    }
                     session.read_due().await
                 }
                 () = at(Some(recheck_at).filter(|_| needs_recheck)) => {
