@@ -52,7 +52,6 @@ struct StoreInner {
     shared: Arc<StoreContext>,
     queue: mpsc::UnboundedSender<Call>,
     path: PathBuf,
-    cache_bytes: u64,
 }
 
 impl RedbSnapshots {
@@ -113,11 +112,10 @@ impl RedbSnapshots {
             });
             let (place, lock, file) = opened.await.unwrap_or(Err(SnapshotError::Closed))?;
             let shared = Arc::new(StoreContext::new(file, &options));
-            let cache_bytes = options.cache_bytes as u64;
             let (queue, calls) = mpsc::unbounded_channel();
             let worker = Worker::new(shared.clone(), place, options);
             env.offload.worker("duractor-snapshots", Box::pin(worker.run(calls, lock)));
-            let inner = Arc::new(StoreInner { shared, queue, path, cache_bytes });
+            let inner = Arc::new(StoreInner { shared, queue, path });
             Ok(Arc::new(Self { inner, env }))
         })
     }
@@ -181,11 +179,6 @@ impl RedbSnapshots {
 }
 
 impl StoreInner {
-    /// Returns whether a load may block on the disk.
-    fn may_block(&self) -> bool {
-        self.shared.file_bytes.load(Ordering::Relaxed) > self.cache_bytes
-    }
-
     fn load(
         &self,
         entity: &EntityId,
@@ -266,7 +259,7 @@ impl SnapshotStore for RedbSnapshots {
         if shared.presence.excludes(entity) && !shared.closed.load(Ordering::Acquire) {
             return Box::pin(future::ready(Ok(None)));
         }
-        if !self.inner.may_block() {
+        if !self.inner.shared.exceeds_cache() {
             return Box::pin(future::ready(self.inner.load(entity, criteria)));
         }
         let (inner, entity) = (self.inner.clone(), entity.clone());

@@ -90,6 +90,7 @@ pub(crate) struct StoreContext {
     pub(crate) damaged: AtomicU64,
     queued_bytes: AtomicUsize,
     max_queued_bytes: usize,
+    cache_bytes: u64,
 }
 
 pub(crate) enum File {
@@ -140,7 +141,13 @@ impl StoreContext {
             failed: AtomicBool::new(false),
             queued_bytes: AtomicUsize::new(0),
             max_queued_bytes: options.max_queued_bytes,
+            cache_bytes: options.cache_bytes as u64,
         }
+    }
+
+    /// Returns whether a load may have to read from the disk.
+    pub(crate) fn exceeds_cache(&self) -> bool {
+        self.file_bytes.load(Ordering::Relaxed) > self.cache_bytes
     }
 
     pub(crate) fn file(&self) -> RwLockReadGuard<'_, File> {

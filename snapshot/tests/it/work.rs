@@ -25,8 +25,9 @@ async fn large_store_finds_every_snapshot_and_reads_nothing_for_other_entities()
         assert!(has((599 - n).to_string()).await, "during the scan");
         store.save(vec![snap(&n.to_string(), 6)], Retention::All).await.expect("saves");
     }
+    store.purge(Box::new(|entity, _| *entity != id("7"))).await.expect("purges");
     for n in 0..600 {
-        assert!(has(n.to_string()).await, "entity {n}");
+        assert_eq!(has(n.to_string()).await, n != 7, "entity {n}");
     }
     let before = disk.reads();
     for n in 10..60 {

@@ -351,7 +351,14 @@ impl SnapshotReplicator {
                     return;
                 }
                 let keep = Retention::newest(usize::try_from(keep).unwrap_or(usize::MAX));
-                match self.snapshots.save_batched(vec![snapshot], keep).await {
+                // A snapshot that is ahead of the log belongs to an import, which waits for it.
+                let saving = match self.journal.head_from(&snapshot.entity, Seq::MAX).await {
+                    Ok(head) if head.last_seq < snapshot.seq => {
+                        self.snapshots.save(vec![snapshot], keep)
+                    }
+                    _ => self.snapshots.save_batched(vec![snapshot], keep),
+                };
+                match saving.await {
                     Ok(saved) => {
                         if let Some(Saved { oldest }) = saved.first().copied() {
                             self.send(from, Priority::Control, &Frame::Saved { id, oldest });
