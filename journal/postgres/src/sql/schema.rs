@@ -14,6 +14,8 @@ const ADDITIONS: &[(&str, &str)] = &[
 ];
 /// Runs only where `timeline` has fallen back to a value that no restore changes.
 const HOSTED: &str = include_str!("hosted.sql");
+/// Changes only settings, and only if the node's role owns the functions.
+const NO_JIT: &str = include_str!("no_jit.sql");
 /// All versions have the same tables. The version rises only once they have data that older
 /// releases would misread: to 2 with a lineage, and to 3 with encryption, a split or a restore.
 const NEWEST_VERSION: i32 = 3;
@@ -68,6 +70,7 @@ impl Sql {
                 IF $s.timeline() = hashtextextended('$s.cluster'::regclass::oid::text, 0) THEN
                     EXECUTE $migration${HOSTED}$migration$;
                 END IF;
+                {NO_JIT}
             END $all$"
         );
         self.query(Use::Read, &all, &[]).await?;

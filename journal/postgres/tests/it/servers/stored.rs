@@ -145,3 +145,15 @@ async fn an_erased_entity_leaves_no_row_with_its_key() {
         assert_eq!(count(&server, &format!("duractor.{table} WHERE kind = 'order'")).await, 0);
     }
 }
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
+async fn polls_and_commits_are_not_compiled_in_a_new_or_an_existing_schema() {
+    let (server, _first) = one_node(loader).await;
+    let functions =
+        "pg_proc WHERE proname IN ('poll', 'group_commit') AND 'jit=off' = ANY (proconfig)";
+    assert_eq!(count(&server, functions).await, 2);
+    execute(&server, "ALTER FUNCTION duractor.poll RESET jit").await;
+    let _second = join(loader(&server.url()), 2).await;
+    assert_eq!(count(&server, functions).await, 2);
+}
