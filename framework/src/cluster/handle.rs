@@ -22,6 +22,7 @@ use super::{
         execute::{MAX_HOPS, hand_over},
         founding,
         handoff_hooks::HandoffHooks,
+        lag,
         manager::{Manager, ManagerMessage},
         mirror::Mirror,
         mirroring, old_copy,
@@ -228,7 +229,13 @@ impl Cluster {
             }
             founded.map(|()| cluster)
         };
-        Self::isolate(run.boxed(), env).boxed()
+        Box::pin(async move {
+            let cluster = Self::isolate(run.boxed(), env).await?;
+            // The entities run on the caller's runtime, so that is the one to measure.
+            let shared = cluster.shared.clone();
+            cluster.shared.spawn(lag::measure(move |ms| shared.record_lag(shared.me, ms)));
+            Ok(cluster)
+        })
     }
 
     /// Runs the start on the cluster's [own runtime](isolation), if it gets one.

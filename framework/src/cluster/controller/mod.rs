@@ -8,6 +8,7 @@ pub(crate) mod execute;
 pub(crate) mod founding;
 pub(crate) mod handoff_hooks;
 pub(crate) mod handshake;
+pub(crate) mod lag;
 mod leasing;
 pub(crate) mod lineage_store;
 pub(crate) mod manager;

@@ -1,6 +1,6 @@
 //! Health tracking, which finds the members that should not lead for a while: those that few others
-//! can reach, and those whose log is slow or out of disk space. Pure, apart from the history that
-//! it keeps.
+//! can reach, those whose log is slow or out of disk space, and those whose tasks run late. Pure,
+//! apart from the history that it keeps.
 //!
 //! An unhealthy node keeps its replicas and votes. It is harmful only as a leader, because every
 //! commit waits for it. Its leaderships therefore move to other nodes until it has been free of
@@ -29,6 +29,8 @@ use crate::cluster::model::{
 const DELAY_MS: u64 = 1_000;
 /// A lower latency is a symptom from this value on, if it is also [`SLOWER`] times the others'.
 const RELATIVE_DELAY_MS: u64 = 30;
+/// The same for the mean delay of a member's tasks.
+const RELATIVE_LAG_MS: u64 = 15;
 const SLOWER: u64 = 8;
 /// How long symptoms must persist without interruption. Ten times an election, so that problems
 /// that an election resolves are not handled twice.
@@ -73,6 +75,7 @@ impl HealthTracker {
         &mut self,
         state: &ClusterState,
         view: &View,
+        lags_ms: &BTreeMap<Member, u64>,
         now_ms: u64,
     ) -> BTreeMap<Member, String> {
         let joined: Vec<Member> = state.in_phase(&[Phase::Joined]).collect();
@@ -85,7 +88,7 @@ impl HealthTracker {
         let symptomatic: BTreeMap<Member, String> = joined
             .iter()
             .filter(|member| is_up(member))
-            .filter_map(|member| Some((*member, symptom(view, *member)?)))
+            .filter_map(|member| Some((*member, symptom(view, lags_ms, *member)?)))
             .collect();
         let few = |unhealthy: usize| 2 * unhealthy < joined.len();
         let is_minority = few(symptomatic.len());
@@ -126,27 +129,36 @@ impl HealthRecord {
 }
 
 /// Returns a member's current symptom, if any.
-fn symptom(view: &View, member: Member) -> Option<String> {
+fn symptom(view: &View, lags_ms: &BTreeMap<Member, u64>, member: Member) -> Option<String> {
     let about = view.about.get(&member);
     if about.is_some_and(|about| about.disk_full) {
         return Some("its disk is full".to_owned());
     }
-    let delay_ms = about.map_or(0, |about| about.log_delay_ms);
-    if delay_ms >= DELAY_MS || (delay_ms >= RELATIVE_DELAY_MS && is_slowest(view, member, delay_ms))
-    {
+    let delay_ms = |it| view.about.get(&it).map(|about| about.log_delay_ms);
+    if delay_ms(member) >= Some(DELAY_MS) || is_slowest(view, member, RELATIVE_DELAY_MS, delay_ms) {
         return Some("its log is slow".to_owned());
+    }
+    if is_slowest(view, member, RELATIVE_LAG_MS, |it| lags_ms.get(&it).copied()) {
+        return Some("its tasks run late".to_owned());
     }
     let (reach, miss) = seen(view, member);
     // A single broken link does not show which side is at fault.
     (reach.len() < miss.len()).then(|| "few other members can reach it".to_owned())
 }
 
-/// Returns whether a member's log is much slower than those of most other members that are up.
-fn is_slowest(view: &View, member: Member, delay_ms: u64) -> bool {
-    let others = view.about.iter().filter(|(it, _)| **it != member && view.up.contains_key(it));
+/// Returns whether a member's delay is at least `least_ms`, and much longer than those of most other
+/// members that are up.
+fn is_slowest(
+    view: &View,
+    member: Member,
+    least_ms: u64,
+    delay_ms: impl Fn(Member) -> Option<u64>,
+) -> bool {
+    let Some(own) = delay_ms(member).filter(|ms| *ms >= least_ms) else { return false };
+    let others = view.up.keys().copied().filter(|it| *it != member).filter_map(delay_ms);
     let (faster, similar): (Vec<_>, Vec<_>) =
-        others.partition(|(_, about)| about.log_delay_ms.saturating_mul(SLOWER) <= delay_ms);
-    // The others need a quorum without it, or its disk delays their commits just as much.
+        others.partition(|ms| ms.saturating_mul(SLOWER) <= own);
+    // The others need a quorum without it, or it delays their commits just as much.
     faster.len() > similar.len() + 1
 }
 
@@ -163,6 +175,7 @@ mod tests {
 
     struct Fixture {
         state: ClusterState,
+        lags_ms: BTreeMap<Member, u64>,
         view: View,
         tracker: HealthTracker,
         now_ms: u64,
@@ -197,7 +210,13 @@ mod tests {
                 view.up.insert(m(node), 1_000);
                 view.about.insert(m(node), MemberReport { reaches, ..MemberReport::for_tests() });
             }
-            Self { state, view, tracker: HealthTracker::default(), now_ms: 0 }
+            Self {
+                state,
+                lags_ms: BTreeMap::new(),
+                view,
+                tracker: HealthTracker::default(),
+                now_ms: 0,
+            }
         }
 
         /// Advances time by `ms`, evaluating every 200 ms, and returns the members that are then
@@ -207,7 +226,7 @@ mod tests {
             let mut unhealthy = BTreeMap::new();
             while self.now_ms < until {
                 self.now_ms += 200;
-                unhealthy = self.tracker.look(&self.state, &self.view, self.now_ms);
+                unhealthy = self.tracker.look(&self.state, &self.view, &self.lags_ms, self.now_ms);
             }
             unhealthy.into_keys().collect()
         }
@@ -249,6 +268,17 @@ mod tests {
         assert_eq!(flagged(&[0, 20, 0]), [], "it is fast enough");
         assert_eq!(flagged(&[40, 100, 30]), [], "all disks are slow");
         assert_eq!(flagged(&[2, 100, 50]), [], "every quorum has a slow disk");
+    }
+
+    #[test]
+    fn tasks_are_late_if_they_are_much_later_than_the_others() {
+        let flagged = |lags_ms: [u64; 3]| {
+            let lags_ms = (1..).map(m).zip(lags_ms).collect();
+            Fixture { lags_ms, ..Fixture::of(3) }.after(6_000)
+        };
+        assert_eq!(flagged([1, 25, 3]), [m(2)]);
+        assert_eq!(flagged([0, 10, 0]), [], "it is fast enough");
+        assert_eq!(flagged([10, 60, 12]), [], "all nodes are busy");
     }
 
     /// Cause: a disk that is slow for 6 s and fast for 31 s. Consequence without growing
