@@ -49,6 +49,7 @@
 pub(crate) mod actor;
 pub(crate) mod checkpoint;
 pub(crate) mod checkpoint_receive;
+mod collecting;
 pub(crate) mod compare;
 pub(crate) mod digest_wire;
 mod divergence;

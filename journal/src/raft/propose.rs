@@ -18,6 +18,7 @@ use tokio::{
 };
 
 use super::{
+    collecting::Collecting,
     locks::lock,
     sleep::Sleep,
     types::{Callback, Group, Reply, from_log_id},
@@ -54,10 +55,6 @@ const MAX_IN_FLIGHT: usize = 8;
 /// concurrent writers. An entry costs far more than a write in it. Yielding takes longer the busier
 /// the node is, so entries grow with the load, and no timer delays a lone write.
 const BATCHING_YIELDS: usize = 4;
-
-/// How long after an entry the next one waits for that entry's commit, while it collects writes.
-/// Where commits take longer, several entries are in flight.
-const COLLECTING_TIME: Duration = Duration::from_millis(4);
 
 /// A write that is waiting to be proposed.
 pub(crate) struct Write {
@@ -433,6 +430,7 @@ impl Proposals {
         // Whether the previous entry met other writes.
         let mut is_shared = false;
         let mut began = Instant::now();
+        let collecting = Arc::new(Collecting::default());
         loop {
             let (is_ready, may_collect) = {
                 let state = lock(&self.state);
@@ -442,8 +440,9 @@ impl Proposals {
                 self.work.notified().await;
                 continue;
             }
-            if may_collect && began.elapsed() < COLLECTING_TIME {
-                let _ = timeout_at(began + COLLECTING_TIME, self.work.notified()).await;
+            let until = collecting.until(began);
+            if may_collect && Instant::now() < until {
+                let _ = timeout_at(until, self.work.notified()).await;
                 continue;
             }
             sleep.wake_for_write(&raft).await;
@@ -454,11 +453,12 @@ impl Proposals {
             }
             let Some((tag, ops)) = self.next_entry(&mut builder) else { continue };
             is_shared = ops.count() > 1 || self.all_waiting.load(Relaxed) > 0;
-            let this = self.clone();
+            let (this, collecting) = (self.clone(), collecting.clone());
             began = Instant::now();
             let reply = Reply::new(move |result: ClientWriteResult<Group>| {
                 if result.is_ok() {
                     this.commits.record(began.elapsed());
+                    collecting.committed(began);
                 }
                 this.complete(tag, result);
             });
