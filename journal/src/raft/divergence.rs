@@ -116,16 +116,22 @@ pub(super) async fn refuses(
             _ => return Ok(true),
         }
     }
-    if !replica.recovery.diverge(leader) {
-        return Ok(true);
+    if replica.recovery.diverge(leader) {
+        record(replica, leader).await?;
     }
+    Ok(true)
+}
+
+/// Stores that the replica has diverged from a leader, so that a restart does not end the refusal.
+async fn record(replica: &Replica, leader: Member) -> Result<(), Fatal<Group>> {
+    let shard = replica.shard;
     tracing::error!(shard = shard.0, "{}", two_histories(leader));
     while let Err(error) = replica.log.set_diverged_from(Some(leader.to_u64())).await {
         replica.log.check_open().or(Err(Fatal::Stopped))?;
         tracing::error!(shard = shard.0, %error, "cannot record that the shard has two histories");
         sleep(RETRY_INTERVAL).await;
     }
-    Ok(true)
+    Ok(())
 }
 
 /// Returns whether no log can have both entries, because terms never decrease along a log.
