@@ -29,7 +29,9 @@ pub(crate) fn list(
 ) -> Result<Vec<ListedEntity>, JournalError> {
     let part = |it: &Source| Some((it.clone(), files.label(shard, it)?, it.clone()));
     let mut merged = Merged::new(files.of(shard).iter().filter_map(part), files.map(), shard);
-    merged.seek(after)?;
+    let parked =
+        after.filter(|it| files.map().of(it) == shard).and_then(|it| files.parked.take(it));
+    merged.resume(after, parked.unwrap_or_default())?;
     after.map_or(Ok(()), |after| merged.take(after, |_, _| {}))?;
     let erased = files.erased(shard, ReadMode::Blocking).map_err(ReadMiss::into_error)?;
     let mut entities = Vec::new();
@@ -47,6 +49,9 @@ pub(crate) fn list(
             let name = newest.name(&entity)?;
             entities.push((entity, name));
         }
+    }
+    if let Some((last, _)) = entities.last().filter(|_| entities.len() == max) {
+        files.parked.park(last.clone(), merged.into_cursors());
     }
     Ok(entities)
 }

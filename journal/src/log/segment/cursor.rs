@@ -1,6 +1,9 @@
 //! Ordered iteration over the entities of a sealed file.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{
+    collections::VecDeque,
+    sync::{Arc, Mutex, PoisonError},
+};
 
 use super::{
     index::EntityIndex,
@@ -114,5 +117,27 @@ impl Cursor {
             }
         }
         Ok(())
+    }
+}
+
+/// The cursors with which the latest pages of listings ended, each with that page's last entity. The
+/// next page then needs no seek, which would read every file.
+#[derive(Default)]
+pub(crate) struct ParkedCursors(Mutex<VecDeque<(EntityId, Vec<Cursor>)>>);
+
+impl ParkedCursors {
+    /// The number of listings that are kept. Each holds a directory page for every file.
+    const LISTINGS: usize = 4;
+
+    pub(crate) fn park(&self, after: EntityId, cursors: Vec<Cursor>) {
+        let mut parked = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        parked.push_front((after, cursors));
+        parked.truncate(Self::LISTINGS);
+    }
+
+    pub(crate) fn take(&self, after: &EntityId) -> Option<Vec<Cursor>> {
+        let mut parked = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let at = parked.iter().position(|(last, _)| last == after)?;
+        parked.remove(at).map(|(_, cursors)| cursors)
     }
 }

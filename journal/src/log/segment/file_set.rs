@@ -12,6 +12,7 @@ use std::{
 
 use super::{
     active::Live,
+    cursor::ParkedCursors,
     entity_filter::{EntityFilter, Scope},
     erased::{Erased, RegisterRuns},
     footer::{Base, ShardRow},
@@ -147,6 +148,8 @@ pub(crate) struct FileSet {
     map: ShardMap,
     /// The erased entities, by shard.
     erased: Vec<Arc<Erased>>,
+    /// Each set has its own, so that they keep no replaced file open.
+    pub parked: Arc<ParkedCursors>,
 }
 
 /// Indexes into a file set's chain, and the cohort of those files in a filter.
@@ -181,6 +184,7 @@ impl FileSet {
             };
             self.chain.chunk_by(|a, b| cohort(a) == cohort(b)).map(span).collect()
         });
+        self.parked = Arc::default();
         self.floors.clear();
         for (at, source) in self.chain.iter().enumerate() {
             let Source::Sealed(sealed) = source else { continue };
@@ -527,9 +531,9 @@ pub(crate) struct Files {
 impl Files {
     /// Creates an empty set for a log with these shards.
     pub(crate) fn new(shards: impl Into<ShardMap>) -> Self {
-        let (sealed, live, chain, filters, spans, floors, erased) = Default::default();
+        let (sealed, live, chain, filters, spans, floors, erased, parked) = Default::default();
         let map = shards.into();
-        let mut set = FileSet { sealed, live, chain, filters, spans, floors, map, erased };
+        let mut set = FileSet { sealed, live, chain, filters, spans, floors, map, erased, parked };
         set.arrange();
         Self { current: RwLock::new(Arc::new(set)) }
     }

@@ -111,10 +111,37 @@ impl<T> Merged<T> {
 
     /// Moves to the first entity, or to the first at or after the given one.
     pub(crate) fn seek(&mut self, entity: Option<&EntityId>) -> Result<(), JournalError> {
-        let to = entity.map(|entity| (entity.hash64(), entity));
-        let moved = self.files.iter_mut().try_for_each(|(cursor, _)| cursor.seek(to));
+        self.resume(entity, Vec::new())
+    }
+
+    /// Like [`seek`](Self::seek), but uses the [cursors](Self::into_cursors) that an iteration over
+    /// the same shard and sealed files has left at that place.
+    pub(crate) fn resume(
+        &mut self,
+        entity: Option<&EntityId>,
+        cursors: Vec<Cursor>,
+    ) -> Result<(), JournalError> {
+        let (to, mut cursors) = (entity.map(|it| (it.hash64(), it)), cursors.into_iter());
+        let moved = self.files.iter_mut().try_for_each(|(cursor, _)| {
+            if let FileCursor::Sealed(cursor) = cursor
+                && let Some(parked) = cursors.next()
+            {
+                *cursor = parked;
+                return Ok(());
+            }
+            cursor.seek(to)
+        });
         self.arrange();
         moved
+    }
+
+    /// Returns the cursors of the sealed files.
+    pub(crate) fn into_cursors(self) -> Vec<Cursor> {
+        let sealed = |(cursor, _)| match cursor {
+            FileCursor::Sealed(cursor) => Some(cursor),
+            FileCursor::Live(_) => None,
+        };
+        self.files.into_iter().filter_map(sealed).collect()
     }
 
     fn arrange(&mut self) {

@@ -17,6 +17,7 @@ pub(crate) mod head_cache;
 pub(crate) mod index;
 pub(crate) mod merged;
 pub(crate) mod packed;
+mod read_ahead;
 pub(crate) mod read_mode;
 pub(crate) mod scan;
 pub(crate) mod seal;

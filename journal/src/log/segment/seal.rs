@@ -14,6 +14,7 @@ use super::{
     footer::Base,
     index::{Run, ShardIndex},
     packed::Packing,
+    read_ahead::buffered,
     sealed::Sealed,
     tier::{claims::Claims, upload::Upload},
 };
@@ -121,7 +122,8 @@ impl Sealing<'_> {
         self.mark_children((first.header.first, last_segment), &mut marks);
         self.build((first.header.first, last_segment, generation), &marks, |builder| {
             let mut buffer = Vec::new();
-            let cursors = inputs.iter().map(|input| current_entities(self.set, input, |_| true));
+            let cursors =
+                inputs.iter().map(|input| current_entities(self.set, &buffered(input), |_| true));
             let mut cursors = cursors.collect::<Result<Vec<_>, _>>()?;
             while let Some((_, entity)) = cursors.iter().filter_map(Cursor::front).min() {
                 let entity = entity.clone();

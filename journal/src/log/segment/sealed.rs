@@ -16,10 +16,8 @@
 //!
 //! Everything is stored in frames, so everything is checksummed and bound to its offset. The
 //! `Shards` rows stay in memory, and the newer files also have a [`Summary`]. Without one, a lookup
-//! reads one Entity frame and one or two directory pages;
-//! hashes are uniformly distributed, so the page is found by interpolation. The lookup checks the
-//! [Bloom filter](crate::log::format::bloom) first, and ends there for most files because they do
-//! not contain the entity.
+//! checks the [Bloom filter](crate::log::format::bloom), and ends there for most files. It then
+//! reads one or two directory pages, which it finds by interpolation, and one Entity frame.
 //!
 //! The [event index](super::event_index) is absent from small files and from those of earlier
 //! releases.

@@ -17,27 +17,28 @@ const SUMMARY_BYTES: u64 = 32 << 20;
 impl Maintenance {
     /// Adds some files to a filter, and returns whether any was due.
     pub(super) fn filter_files(&self) -> bool {
-        Scope::ALL.into_iter().any(|scope| self.extend_filter(scope)) || self.summarize_file()
+        Scope::ALL.into_iter().any(|scope| self.extend_filter(scope)) || self.summarize_files()
     }
 
-    /// Reads the summary of the newest file that should have one, and returns whether one was due.
+    /// Reads the summaries of the newest files that lack one, and returns whether any was due.
     /// Drops the summaries of older files for which the memory no longer suffices.
-    pub(super) fn summarize_file(&self) -> bool {
+    pub(super) fn summarize_files(&self) -> bool {
         let set = self.shared.files.now();
-        let (mut free, mut due) = (SUMMARY_BYTES, None);
+        let (mut free, mut due) = (SUMMARY_BYTES, Vec::new());
+        let most = set.sealed.len().div_ceil(CHANGES);
         for sealed in set.sealed.iter().rev().filter(|it| it.trailer.filter != 0) {
             if let Some(rest) = free.checked_sub(sealed.trailer.pages * Summary::PAGE_BYTES) {
                 free = rest;
-                if due.is_none() && !sealed.is_summarized.swap(true, Relaxed) {
-                    due = Some(sealed);
+                if due.len() < most && !sealed.is_summarized.swap(true, Relaxed) {
+                    due.push(sealed);
                 }
             } else if sealed.is_summarized.swap(false, Relaxed) {
                 sealed.set_summary(None);
             }
         }
-        let Some(sealed) = due.filter(|_| !self.shared.is_stopped()) else { return false };
-        sealed.set_summary(sealed.read_summary(self.paced()));
-        true
+        let is_stopped = self.paced();
+        due.iter().for_each(|sealed| sealed.set_summary(sealed.read_summary(&is_stopped)));
+        !due.is_empty() && !self.shared.is_stopped()
     }
 
     /// Lookups keep reading a file that could not be added.

@@ -128,8 +128,6 @@ impl Maintenance {
             set.live.retain(|other| !Arc::ptr_eq(other, live));
         });
         self.remove(&live.path);
-        // This seal may have interrupted a long merge, and most lookups reach the newest file.
-        self.summarize_file();
         Ok(true)
     }
 
@@ -141,6 +139,8 @@ impl Maintenance {
             && self.shared.full.sealing.attempt(|| self.seal())?
         {
             self.shared.sealed_one.notify_one();
+            // This seal may have interrupted a long merge, and most lookups reach the newest file.
+            self.summarize_files();
         }
         Ok(())
     }
