@@ -325,6 +325,13 @@ pub trait Journal: Send + Sync + 'static {
         self.inner().map_or(std::time::Duration::ZERO, |inner| inner.grace(shard, epoch))
     }
 
+    /// Charges a step of background work to the budget that all such work on this node shares, and
+    /// returns how long to pause before the next step. Urgent work may ignore the result, and then
+    /// delays the other work instead. Defaults to zero.
+    fn rest_after(&self, worked: std::time::Duration) -> std::time::Duration {
+        self.inner().map_or(std::time::Duration::ZERO, |inner| inner.rest_after(worked))
+    }
+
     /// Lets the journal replace a shard's owner before that node's ownership has expired. The
     /// caller must respect [`overlap`](Journal::overlap) and [`has_lease`](Journal::has_lease), so
     /// a wrapper that overrides those must override this method too. Defaults to doing nothing.

@@ -21,7 +21,7 @@ pub trait Purger: Send + Sync {
     /// - everything of the entities that were erased before the call, including rejected writes;
     /// - shard data that was replaced or dropped before the call;
     /// - the events of each entity in `deleted` up to its sequence number, which must already be
-    ///   [deleted](crate::Journal::delete_to).
+    ///   [deleted](crate::Journal::delete_to) and be the last of its batch.
     ///
     /// # Errors
     ///

@@ -269,6 +269,11 @@ impl NodeLog {
         self.shared.sync_latency.delay_ms()
     }
 
+    /// See [`Journal::rest_after`](crate::Journal::rest_after).
+    pub(crate) fn rest_after(&self, worked: std::time::Duration) -> std::time::Duration {
+        self.shared.rest_after(worked)
+    }
+
     /// Returns the durations of the group commits' fsyncs.
     pub(crate) fn fsyncs(&self) -> Histogram {
         self.shared.fsyncs.read()

@@ -264,7 +264,11 @@ pub(super) async fn next_chunk(
         Ok((image, chunk))
     };
     let cancelled = || JournalError::Failed { cause: "a read was cancelled".into() };
-    log.env().offload(job).await.ok_or_else(cancelled)?
+    let began = Instant::now();
+    let read = log.env().offload(job).await.ok_or_else(cancelled)?;
+    // A copy does not pause, because its shard lacks a replica until it ends.
+    log.charge(began.elapsed());
+    read
 }
 
 /// The checkpoint that a replica is currently receiving, if any.

@@ -336,14 +336,7 @@ impl Replica {
         let membership = if outside { &empty } else { metrics.membership_config.membership() };
         let voters = members(membership.voter_ids());
         let mut status = GroupStatus::outside(self.shard);
-        status.role = match metrics.state {
-            _ if outside => Role::Outside,
-            ServerState::Leader => Role::Leader,
-            ServerState::Candidate => Role::Candidate,
-            _ if voters.contains(&self.me()) => Role::Follower,
-            ServerState::Learner if membership.get_node(&metrics.id).is_some() => Role::Learner,
-            _ => Role::Outside,
-        };
+        status.role = self.role_in(&metrics, outside);
         status.leader = self.leader(&metrics);
         status.term = Term(metrics.current_term);
         status.voters = voters;
@@ -368,6 +361,24 @@ impl Replica {
         let failure = metrics.running_state.as_ref().err().map(ToString::to_string);
         status.problem = failure.or(diverged.map(two_histories));
         status
+    }
+
+    /// Returns the role alone, which is much cheaper than the whole status.
+    pub(crate) fn role(&self) -> Role {
+        self.role_in(&self.metrics(), self.membership_check.is_outside())
+    }
+
+    fn role_in(&self, metrics: &RaftMetrics<Group>, is_outside: bool) -> Role {
+        let membership = metrics.membership_config.membership();
+        let me = self.me().to_u64();
+        match metrics.state {
+            _ if is_outside => Role::Outside,
+            ServerState::Leader => Role::Leader,
+            ServerState::Candidate => Role::Candidate,
+            _ if membership.get_joint_config().iter().any(|it| it.contains(&me)) => Role::Follower,
+            ServerState::Learner if membership.get_node(&metrics.id).is_some() => Role::Learner,
+            _ => Role::Outside,
+        }
     }
 
     /// Returns the current leader, if there has been recent contact. The engine keeps reporting the

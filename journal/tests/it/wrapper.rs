@@ -104,6 +104,7 @@ capabilities! {
     is_confirmed(shard: ShardId = SHARD, epoch: Term = Term(4)) -> bool;
     has_lease(shard: ShardId = SHARD) -> bool;
     overlap(shard: ShardId = SHARD) -> Duration;
+    rest_after(worked: Duration = Duration::from_millis(7)) -> Duration;
     grace(shard: ShardId = SHARD, epoch: Term = Term(4)) -> Duration;
     enable_early_elections();
     has_replica(shard: ShardId = SHARD) -> bool;

@@ -8,6 +8,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use duractor::{cluster::NodeQuery, erasure::Erasure};
 use duractor_journal::EntityId;
 use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
 
 use super::context::Context;
 use crate::{
@@ -28,6 +29,9 @@ pub(super) struct CopyStep {
     pub(super) erasures: String,
     pub(super) tasks: Vec<Task>,
     pub(super) max_bytes: usize,
+    /// Whether the step stays within the node's budget for background work.
+    #[serde(default)]
+    pub(super) is_paced: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -53,8 +57,9 @@ impl Call<Copied> for CopyStep {
     type Context = Context;
 
     async fn answer(self, context: Arc<Context>) -> Result<Copied> {
-        let Self { prefix, erasures, mut tasks, max_bytes } = self;
+        let Self { prefix, erasures, mut tasks, max_bytes, is_paced } = self;
         let keys = load_erasures(&context, erasures).await?;
+        let began = Instant::now();
         let (data, bytes) = reader::read(&context.node, &mut tasks, max_bytes).await?;
         // Erasures name the initial shard, which no split changes.
         let shards = context.node.journal().shard_map().initial();
@@ -88,6 +93,9 @@ impl Call<Copied> for CopyStep {
             Ok((envelope::seal(&object, &body, keyring)?, keys_used))
         });
         let (contents, keys_used) = encoding.await?;
+        if is_paced {
+            sleep(context.node.journal().rest_after(began.elapsed())).await;
+        }
         let size = contents.len() as u64;
         context.location.put(&name, contents).await?;
         context.state().uploaded += size;

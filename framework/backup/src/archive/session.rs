@@ -209,7 +209,9 @@ impl Session {
                 for (member, tasks) in nodes {
                     let prefix = prefix.to_owned();
                     let erasures = erasures.to_owned();
-                    let step = CopyStep { prefix, erasures, tasks, max_bytes };
+                    // The recovery point depends on the archive, so only a full backup pauses.
+                    let is_paced = matches!(activity, Activity::Full);
+                    let step = CopyStep { prefix, erasures, tasks, max_bytes, is_paced };
                     steps.push(context.ask(member, step, limit));
                 }
             }

@@ -5,12 +5,13 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{Arc, Mutex, atomic::Ordering::Relaxed},
 };
 
 use bytes::Bytes;
 use duractor_journal::{EntityId, JournalError, Seq, ShardId, erasure::register_of};
 use duractor_snapshot::{Criteria, Retention, Snapshot};
+use tokio::time::Instant;
 
 use super::{
     service::{Digests, Erasures},
@@ -20,6 +21,7 @@ use super::{
 use crate::{
     entity::{erased_effect::BoxError, error::AskError},
     services::projection::files::remove_unregistered,
+    support::locks::lock,
 };
 
 /// Returns how far this node has purged a shard whose register ends at `last`.
@@ -135,7 +137,10 @@ pub(super) async fn purge(service: &Erasures) -> Result<(), BoxError> {
     vacant.retain(|shard| !shared.journal.has_replica(*shard));
     let erased = Digests(Arc::new(erased));
     let dropped = vacant.clone();
+    let (journal, charged_at) = (shared.journal.clone(), Mutex::new(Instant::now()));
     let keep = move |entity: &EntityId, seq: Seq| {
+        // Saves wait for the purge, so it does not pause. The other background work does.
+        journal.rest_after(std::mem::replace(&mut *lock(&charged_at), Instant::now()).elapsed());
         !erased.contains(entity)
             && trimmed.get(entity).is_none_or(|to| seq >= *to)
             && !dropped.contains(&map.of(entity))

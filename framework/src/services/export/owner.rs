@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duractor_journal::ShardId;
+use tokio::time::{Instant, sleep};
 
 use super::{
     read,
@@ -21,7 +22,17 @@ const READ_BYTES: usize = 2 << 20;
 /// Handles a query for a shard that this node owns. It runs to its end even if the caller has
 /// stopped waiting, because entities must stay suspended while a write is in flight.
 pub(super) async fn inbound(inbound: Inbound<Transfer>) -> Result<Bytes, AskError> {
-    answer(&inbound.shared, inbound.shard, decode(&inbound.command.query)?).await
+    let (shared, query) = (&inbound.shared, decode(&inbound.command.query)?);
+    shared.confirm(inbound.shard).await?;
+    let is_export =
+        matches!(query, Query::Scan { .. } | Query::ScanTenant { .. } | Query::Read { .. });
+    let began = Instant::now();
+    let reply = answer(shared, inbound.shard, query).await?;
+    let rest = is_export.then(|| shared.journal.rest_after(began.elapsed()));
+    if let Some(rest) = rest.filter(|it| !it.is_zero()) {
+        sleep(rest).await;
+    }
+    Ok(reply)
 }
 
 async fn answer(
@@ -29,7 +40,6 @@ async fn answer(
     shard: ShardId,
     query: Query,
 ) -> Result<Bytes, AskError> {
-    shared.confirm(shard).await?;
     let report = match query {
         Query::Scan { filter, after } => {
             return encode(&read::scan(shared, shard, &filter, None, after).await?);

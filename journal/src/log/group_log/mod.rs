@@ -472,6 +472,11 @@ impl GroupLog {
         self.shared.copying.turn(bytes)
     }
 
+    /// Charges the budget for background work without a pause, so that the other work yields.
+    pub(crate) fn charge(&self, worked: Duration) {
+        self.shared.rest_after(worked);
+    }
+
     /// Returns the [`digest`] of a range as of a locally applied entry, and how long to wait before
     /// the next one to stay within the scrub's rate limit.
     pub(crate) async fn digest(

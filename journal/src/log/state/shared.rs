@@ -50,6 +50,8 @@ const MAX_PAGE_READS: usize = 4;
 const BACKGROUND_SHARE: u64 = 250_000;
 /// The most that one step of background work is charged for, so that a stall does not stop the rest.
 const MAX_CHARGE: Duration = Duration::from_secs(1);
+/// The pause from which nothing more is charged, so that urgent work leaves no lasting debt.
+const MAX_REST: Duration = Duration::from_secs(2);
 
 /// How long a checkpoint installation or a purge waits for the next segment.
 const SEGMENT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -276,10 +278,13 @@ impl LogContext {
     /// Elapsed time covers both the CPU and the disk, and is longer when commands contend for them.
     /// An idle log has no limit.
     pub(crate) fn rest_after(&self, worked: Duration) -> Duration {
-        match self.sync_latency.is_busy() {
-            true => self.background.turn(worked.min(MAX_CHARGE).as_micros() as usize),
-            false => Duration::ZERO,
+        if !self.sync_latency.is_busy() {
+            return Duration::ZERO;
         }
+        if self.background.turn(0) >= MAX_REST {
+            return MAX_REST;
+        }
+        self.background.turn(worked.min(MAX_CHARGE).as_micros() as usize)
     }
 
     /// Returns how long the scrub pauses after a step that has read `bytes`.

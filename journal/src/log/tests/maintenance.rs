@@ -642,7 +642,8 @@ async fn many_entities_are_sealed_and_searched_for_erasures_with_few_reads() {
     let (_, reads) = purge().await;
     assert!(reads < ENTITIES / 10, "{reads} reads to seal");
     erasure::record(&*journal, Erasure::of(&order(7), 1), epoch, Timestamp(0)).await.unwrap();
-    assert_eq!(purge().await.0, 1);
+    let (rewritten, reads) = purge().await;
+    assert!(rewritten == 1 && reads < ENTITIES / 10, "{reads} reads to rewrite");
     let (rewritten, reads) = purge().await;
     assert!(rewritten == 0 && reads < 40, "{reads} reads of a directory with 80 pages");
 }
@@ -672,7 +673,29 @@ async fn lookup_reads_one_directory_page_and_no_older_history() {
     assert_eq!(disk.reads() - before, 2, "only the newest of its eight files");
 }
 
-/// Each range of a scrub and each page of a listing begins with a seek.
+#[tokio::test(start_paused = true)]
+async fn later_pages_of_a_listing_read_only_their_own_entities() {
+    let disk = CrashDisk::default();
+    let config = LogConfig { shards: 1, merged_bytes: 0, ..config() };
+    let journal = LogJournal::open(config, env(&disk, 1)).await.unwrap();
+    let epoch = journal.claim(ShardId(0)).await.unwrap();
+    let batch = |n| new_batch(order(n), 0, vec![NewEvent::new("placed", 1, "")]);
+    for n in 0..205 {
+        journal.append(AppendBatch { epoch, ..batch(n) }).await.unwrap();
+        if n % 10 == 9 {
+            journal.maintain().await.unwrap();
+        }
+    }
+    let (before, mut listed) = (disk.reads(), Vec::new());
+    for _ in 0..42 {
+        listed.extend(journal.entities(ShardId(0), listed.last(), 5).await.unwrap());
+    }
+    let reads = disk.reads() - before;
+    assert_eq!(listed, sealed_file::entities(0..205));
+    assert!(reads < 400, "{reads} reads for 200 entities in 20 files");
+}
+
+/// Each range of a scrub begins with a seek.
 #[tokio::test(start_paused = true)]
 async fn seek_reads_no_entities_before_its_target() {
     let disk = CrashDisk::default();
@@ -704,4 +727,9 @@ async fn background_work_gets_a_quarter_of_a_busy_log_and_all_of_an_idle_one() {
         tokio::join!(work(is_busy), work(is_busy));
         assert!(expected_ms.contains(&began.elapsed().as_millis()), "{:?}", began.elapsed());
     }
+    // Work that does not pause delays the rest, but only until shortly after its end.
+    let rests = (0..10_000).map(|_| shared.rest_after(step));
+    assert_eq!(rests.max(), Some(Duration::from_secs(2)));
+    sleep(Duration::from_millis(2_100)).await;
+    assert_eq!(shared.rest_after(step), Duration::ZERO);
 }

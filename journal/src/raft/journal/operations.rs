@@ -189,13 +189,17 @@ impl Journal for LogJournal {
         self.registry.replica(shard).map(|replica| replica.overlap()).unwrap_or_default()
     }
 
+    fn rest_after(&self, worked: std::time::Duration) -> std::time::Duration {
+        self.log.rest_after(worked)
+    }
+
     fn grace(&self, shard: ShardId, epoch: Term) -> std::time::Duration {
         let replica = self.registry.replica(shard);
         replica.map(|it| it.proposals.grace(epoch, it.whole_grace())).unwrap_or_default()
     }
 
     fn has_replica(&self, shard: ShardId) -> bool {
-        self.group(shard).role != Role::Outside
+        self.registry.replica(shard).is_some_and(|replica| replica.role() != Role::Outside)
     }
 
     fn monotonic_read(&self, entity: &EntityId) -> BoxFuture<'static, Result<(), JournalError>> {

@@ -22,8 +22,8 @@ impl Maintenance {
         move || {
             let worked = began.get().elapsed();
             if worked >= SLICE {
+                let rest = self.shared.rest_after(worked.min(MAX_PAUSE));
                 if !self.is_behind() {
-                    let rest = self.shared.rest_after(worked.min(MAX_PAUSE));
                     self.shared.env.offload.pause(rest.min(MAX_PAUSE));
                 }
                 began.set(Instant::now());
