@@ -17,7 +17,7 @@ const ENTITIES: usize = 1000;
 /// The writers of the bare appends with which a restore is compared.
 const WRITERS: usize = 1024;
 
-fn location(dir: &Path) -> Result<Location> {
+pub(crate) fn location(dir: &Path) -> Result<Location> {
     let url = format!("file://{}", std::path::absolute(dir.join("backups"))?.display());
     Ok(Location::open(&url, None, Env::production())?)
 }

@@ -51,6 +51,7 @@ pub(crate) enum Benchmark {
     Replay(Replay),
     Recover(Recover),
     Files(Files),
+    Scale(Scale),
     Spawn(Spawn),
     Backlog(Backlog),
     Steps(Steps),
@@ -460,6 +461,17 @@ pub(crate) struct Files {
     /// Number of new entities.
     #[arg(long, default_value_t = 100_000, value_parser = count)]
     pub entities: usize,
+}
+
+/// Many entities: the duration of each job that visits all of them.
+///
+/// The jobs run in turn on an idle node, without rate limits. A second node joins for the copy and
+/// the scrub. `growth` is the time per entity, relative to that with the first number of entities.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Scale {
+    /// Numbers of entities, each of which has one small event.
+    #[arg(long, value_delimiter = ',', default_value = "1000000,10000000", value_parser = count)]
+    pub entities: Vec<usize>,
 }
 
 /// Idle entities: activation rate and memory per entity.

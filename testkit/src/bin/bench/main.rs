@@ -15,7 +15,7 @@
 //! | `load` | opening and filling a log |
 //! | `entity` | the entity used by the benchmarks, and a node that hosts it |
 //! | `in_process` | nodes and clusters in this process |
-//! | `append`, `ask`, `replay`, `recover`, `files`, `spawn`, `backlog`, `steps`, `open`, `soak`, `admin`, `backup`, `standby`, `project/` | one benchmark each |
+//! | `append`, `ask`, `replay`, `recover`, `files`, `scale`, `spawn`, `backlog`, `steps`, `open`, `soak`, `admin`, `backup`, `standby`, `project/` | one benchmark each |
 //! | `cluster/` | benchmarks on clusters of real processes |
 //! | `all` | runs every benchmark in sequence |
 //! | `draw`, `chart` | charts of the results |
@@ -43,6 +43,7 @@ mod recover;
 mod replay;
 mod report;
 mod run;
+mod scale;
 mod soak;
 mod spawn;
 mod standby;
@@ -106,6 +107,7 @@ pub(crate) async fn perform(run: &Run, benchmark: &Benchmark) -> Result<(), Fail
         Benchmark::Ask(args) => ask::run(run, args).await,
         Benchmark::Replay(args) if args.cluster.nodes > 1 => cluster::replay::run(run, args).await,
         Benchmark::Replay(args) => replay::run(run, args).await,
+        Benchmark::Scale(args) => scale::run(run, args).await,
         Benchmark::Files(args) => files::run(run, args).await,
         Benchmark::Recover(args) => recover::run(run, args).await,
         Benchmark::Spawn(args) => spawn::run(run, args).await,
