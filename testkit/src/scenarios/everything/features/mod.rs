@@ -9,6 +9,7 @@ mod erasure;
 mod export;
 mod nodes;
 mod postgres;
+mod pressure;
 mod read_models;
 mod redundancy;
 mod restores;

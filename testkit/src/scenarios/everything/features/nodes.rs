@@ -22,6 +22,10 @@ impl Feature for Nodes {
         )
     }
 
+    fn drill<'a>(&'a self, swarm: &'a Swarm, rng: Rng) -> Step<'a> {
+        Box::pin(super::pressure::drill(swarm, rng))
+    }
+
     fn mistakes<'a>(&'a self, swarm: &'a Swarm, rng: Rng) -> Vec<Mistake<'a>> {
         let world = swarm.primary();
         let has_replicas = world.ids().len() == 3 && !world.has(Name::Postgres);
