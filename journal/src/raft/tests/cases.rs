@@ -747,6 +747,8 @@ async fn writes_wait_briefly_for_the_entry_in_flight() {
         sleep(Duration::from_millis(1)).await;
         assert_eq!(entries(), 1, "only the first write is proposed at once");
     }
+    sleep(Duration::from_millis(16)).await;
+    assert_eq!(entries(), 1, "the claim was committed quickly, so the limit is 20 ms");
     sleep(Duration::from_millis(3)).await;
     assert_eq!(entries(), 2, "the others share an entry, which does not wait for the commit");
 }
