@@ -347,16 +347,16 @@ impl SnapshotReplicator {
     async fn take(self: &Arc<Self>, from: Member, frame: Frame) {
         match frame {
             Frame::Save { id, keep, snapshot } => {
+                let head = self.journal.head_from(&snapshot.entity, Seq::MAX).await;
+                // Nothing may wait between this check and the save, or a purge could miss it.
                 if is_obsolete(&*self.journal, &snapshot.entity, snapshot.seq).await {
                     return;
                 }
                 let keep = Retention::newest(usize::try_from(keep).unwrap_or(usize::MAX));
                 // A snapshot that is ahead of the log belongs to an import, which waits for it.
-                let saving = match self.journal.head_from(&snapshot.entity, Seq::MAX).await {
-                    Ok(head) if head.last_seq < snapshot.seq => {
-                        self.snapshots.save(vec![snapshot], keep)
-                    }
-                    _ => self.snapshots.save_batched(vec![snapshot], keep),
+                let saving = match head.is_ok_and(|head| head.last_seq < snapshot.seq) {
+                    true => self.snapshots.save(vec![snapshot], keep),
+                    false => self.snapshots.save_batched(vec![snapshot], keep),
                 };
                 match saving.await {
                     Ok(saved) => {
