@@ -3,12 +3,11 @@
 //! If a disk or a link makes commits slow, several entries should be in flight. If the load does,
 //! more entries only add to it. A recent quick commit shows that the cause is the load.
 
-use std::{
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{sync::Mutex, time::Duration};
 
 use tokio::time::Instant;
+
+use super::locks::lock;
 
 /// The limit where all commits are slow, and the time within which a commit counts as quick.
 const SHORT: Duration = Duration::from_millis(4);
@@ -23,13 +22,13 @@ pub(super) struct Collecting(Mutex<Option<Instant>>);
 impl Collecting {
     pub(super) fn committed(&self, proposed_at: Instant) {
         if proposed_at.elapsed() < SHORT {
-            *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(proposed_at);
+            *lock(&self.0) = Some(proposed_at);
         }
     }
 
     /// Returns when the next entry stops waiting for the one that was proposed at this time.
     pub(super) fn until(&self, proposed_at: Instant) -> Instant {
-        let quick = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let quick = *lock(&self.0);
         proposed_at + if quick.is_some_and(|at| proposed_at < at + RECENT) { LONG } else { SHORT }
     }
 }
