@@ -22,14 +22,13 @@ use super::{
         execute::{MAX_HOPS, hand_over},
         founding,
         handoff_hooks::HandoffHooks,
-        lag,
         manager::{Manager, ManagerMessage},
         mirror::Mirror,
         mirroring, old_copy,
         readiness::Readiness,
         request_handler::{Rejected, RequestHandler},
         state_store::StateStore,
-        witness,
+        task_delay, witness,
     },
     data_dir::{counters::PeerCounters, mirror_file::MirrorFile},
     isolation,
@@ -233,7 +232,9 @@ impl Cluster {
             let cluster = Self::isolate(run.boxed(), env).await?;
             // The entities run on the caller's runtime, so that is the one to measure.
             let shared = cluster.shared.clone();
-            cluster.shared.spawn(lag::measure(move |ms| shared.record_lag(shared.me, ms)));
+            cluster
+                .shared
+                .spawn(task_delay::measure(move |ms| shared.record_task_delay(shared.me, ms)));
             Ok(cluster)
         })
     }

@@ -142,8 +142,8 @@ pub(crate) struct ClusterContext {
     executing: Mutex<BTreeMap<ShardId, Arc<Notify>>>,
     /// Each member's latest report, and when it arrived.
     about: Mutex<BTreeMap<Member, (MemberReport, Instant)>>,
-    /// Each member's latest [lag](super::lag) in milliseconds, and when it was reported.
-    lags: Mutex<BTreeMap<Member, (u64, Instant)>>,
+    /// Each member's latest [task delay](super::task_delay) in milliseconds, and when it was reported.
+    task_delays: Mutex<BTreeMap<Member, (u64, Instant)>>,
     /// The impaired replicas in each member's latest report, and when it arrived.
     impaired: Mutex<BTreeMap<Member, (Vec<Replica>, Instant)>>,
     /// The load on each shard, as reported by its leader.
@@ -230,7 +230,7 @@ impl ClusterContext {
             failed: Mutex::default(),
             executing: Mutex::default(),
             about: Mutex::default(),
-            lags: Mutex::default(),
+            task_delays: Mutex::default(),
             impaired: Mutex::default(),
             loads: Mutex::default(),
             leading: Mutex::new(Term(0)),
@@ -424,16 +424,24 @@ impl ClusterContext {
             .filter(|map| map.count() > state.shards.max(map.initial()));
         let groups = self.led();
         let impaired = self.impaired_here();
-        let lag_ms = lock(&self.lags).get(&self.me).map(|(ms, _)| *ms).filter(|ms| *ms > 0);
-        Message::Report(Report { groups, about: Some(about), loads, map, misses, impaired, lag_ms })
+        let task_delay_ms = lock(&self.task_delays).get(&self.me).map(|(ms, _)| *ms);
+        Message::Report(Report {
+            groups,
+            about: Some(about),
+            loads,
+            map,
+            misses,
+            impaired,
+            task_delay_ms,
+        })
     }
 
-    pub(crate) fn record_lag(&self, member: Member, ms: u64) {
-        lock(&self.lags).insert(member, (ms, Instant::now()));
+    pub(crate) fn record_task_delay(&self, member: Member, ms: u64) {
+        lock(&self.task_delays).insert(member, (ms, Instant::now()));
     }
 
-    pub(crate) fn lags(&self) -> BTreeMap<Member, u64> {
-        unexpired(&self.lags, Instant::now(), REPORT_TTL)
+    pub(crate) fn task_delays(&self) -> BTreeMap<Member, u64> {
+        unexpired(&self.task_delays, Instant::now(), REPORT_TTL)
     }
 
     /// Returns the voters that are far behind in the groups that this node leads.

@@ -355,7 +355,7 @@ impl ManagerState {
     fn check_health(&mut self, view: &View) -> BTreeMap<Member, String> {
         let now_ms = self.shared.started.elapsed().as_millis() as u64;
         let state = &self.decider.records.state;
-        let unhealthy = self.health.look(state, view, &self.shared.lags(), now_ms);
+        let unhealthy = self.health.look(state, view, &self.shared.task_delays(), now_ms);
         for (member, reason) in
             unhealthy.iter().filter(|(member, _)| !view.sick.contains_key(member))
         {

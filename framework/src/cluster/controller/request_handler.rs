@@ -155,9 +155,15 @@ impl RequestHandler {
                 shared.calls.respond(from, id, Reply::Rejected { rejection });
             }
             Message::Response { id, reply } => shared.calls.on_response(from, id, reply),
-            Message::Report(Report { groups, mut about, loads, map, misses, impaired, lag_ms })
-                if known =>
-            {
+            Message::Report(Report {
+                groups,
+                mut about,
+                loads,
+                map,
+                misses,
+                impaired,
+                task_delay_ms,
+            }) if known => {
                 if let (Some(about), Some(misses)) = (&mut about, misses) {
                     about.reaches = complement(&shared.state(), from, &misses);
                 }
@@ -166,7 +172,9 @@ impl RequestHandler {
                 }
                 shared.reported(from, groups);
                 shared.record_impaired(from, impaired);
-                shared.record_lag(from, lag_ms.unwrap_or(0));
+                if let Some(ms) = task_delay_ms {
+                    shared.record_task_delay(from, ms);
+                }
                 shared.record_status(from, about, loads);
             }
             Message::Overview(overview) if known => shared.take_overview(from, overview),

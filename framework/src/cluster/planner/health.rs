@@ -30,7 +30,7 @@ const DELAY_MS: u64 = 1_000;
 /// A lower latency is a symptom from this value on, if it is also [`SLOWER`] times the others'.
 const RELATIVE_DELAY_MS: u64 = 30;
 /// The same for the mean delay of a member's tasks.
-const RELATIVE_LAG_MS: u64 = 15;
+const RELATIVE_TASK_DELAY_MS: u64 = 15;
 const SLOWER: u64 = 8;
 /// How long symptoms must persist without interruption. Ten times an election, so that problems
 /// that an election resolves are not handled twice.
@@ -75,7 +75,7 @@ impl HealthTracker {
         &mut self,
         state: &ClusterState,
         view: &View,
-        lags_ms: &BTreeMap<Member, u64>,
+        task_delays_ms: &BTreeMap<Member, u64>,
         now_ms: u64,
     ) -> BTreeMap<Member, String> {
         let joined: Vec<Member> = state.in_phase(&[Phase::Joined]).collect();
@@ -88,7 +88,7 @@ impl HealthTracker {
         let symptomatic: BTreeMap<Member, String> = joined
             .iter()
             .filter(|member| is_up(member))
-            .filter_map(|member| Some((*member, symptom(view, lags_ms, *member)?)))
+            .filter_map(|member| Some((*member, symptom(view, task_delays_ms, *member)?)))
             .collect();
         let few = |unhealthy: usize| 2 * unhealthy < joined.len();
         let is_minority = few(symptomatic.len());
@@ -129,7 +129,7 @@ impl HealthRecord {
 }
 
 /// Returns a member's current symptom, if any.
-fn symptom(view: &View, lags_ms: &BTreeMap<Member, u64>, member: Member) -> Option<String> {
+fn symptom(view: &View, task_delays_ms: &BTreeMap<Member, u64>, member: Member) -> Option<String> {
     let about = view.about.get(&member);
     if about.is_some_and(|about| about.disk_full) {
         return Some("its disk is full".to_owned());
@@ -138,7 +138,7 @@ fn symptom(view: &View, lags_ms: &BTreeMap<Member, u64>, member: Member) -> Opti
     if delay_ms(member) >= Some(DELAY_MS) || is_slowest(view, member, RELATIVE_DELAY_MS, delay_ms) {
         return Some("its log is slow".to_owned());
     }
-    if is_slowest(view, member, RELATIVE_LAG_MS, |it| lags_ms.get(&it).copied()) {
+    if is_slowest(view, member, RELATIVE_TASK_DELAY_MS, |it| task_delays_ms.get(&it).copied()) {
         return Some("its tasks run late".to_owned());
     }
     let (reach, miss) = seen(view, member);
@@ -175,7 +175,7 @@ mod tests {
 
     struct Fixture {
         state: ClusterState,
-        lags_ms: BTreeMap<Member, u64>,
+        task_delays_ms: BTreeMap<Member, u64>,
         view: View,
         tracker: HealthTracker,
         now_ms: u64,
@@ -212,7 +212,7 @@ mod tests {
             }
             Self {
                 state,
-                lags_ms: BTreeMap::new(),
+                task_delays_ms: BTreeMap::new(),
                 view,
                 tracker: HealthTracker::default(),
                 now_ms: 0,
@@ -226,7 +226,8 @@ mod tests {
             let mut unhealthy = BTreeMap::new();
             while self.now_ms < until {
                 self.now_ms += 200;
-                unhealthy = self.tracker.look(&self.state, &self.view, &self.lags_ms, self.now_ms);
+                unhealthy =
+                    self.tracker.look(&self.state, &self.view, &self.task_delays_ms, self.now_ms);
             }
             unhealthy.into_keys().collect()
         }
@@ -272,9 +273,9 @@ mod tests {
 
     #[test]
     fn tasks_are_late_if_they_are_much_later_than_the_others() {
-        let flagged = |lags_ms: [u64; 3]| {
-            let lags_ms = (1..).map(m).zip(lags_ms).collect();
-            Fixture { lags_ms, ..Fixture::of(3) }.after(6_000)
+        let flagged = |task_delays_ms: [u64; 3]| {
+            let task_delays_ms = (1..).map(m).zip(task_delays_ms).collect();
+            Fixture { task_delays_ms, ..Fixture::of(3) }.after(6_000)
         };
         assert_eq!(flagged([1, 25, 3]), [m(2)]);
         assert_eq!(flagged([0, 10, 0]), [], "it is fast enough");

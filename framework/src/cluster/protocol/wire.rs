@@ -133,9 +133,9 @@ pub(crate) struct Report {
     /// The replicas that the sender knows to be unable to acknowledge writes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) impaired: Vec<(ShardId, Member)>,
-    /// How late the sender's tasks run, if they do.
+    /// How late the sender's tasks run. Earlier releases do not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) lag_ms: Option<u64>,
+    pub(crate) task_delay_ms: Option<u64>,
 }
 
 /// The rebalancing status, as published by the leader of shard 0.
