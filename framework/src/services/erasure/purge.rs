@@ -6,6 +6,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, atomic::Ordering::Relaxed},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -23,6 +24,9 @@ use crate::{
     services::projection::files::remove_unregistered,
     support::locks::lock,
 };
+
+/// How often the purge of the snapshot store charges the budget for background work.
+const CHARGE_INTERVAL: Duration = Duration::from_millis(4);
 
 /// Returns how far this node has purged a shard whose register ends at `last`.
 async fn purged(service: &Erasures, shard: ShardId, last: Seq) -> Seq {
@@ -140,7 +144,10 @@ pub(super) async fn purge(service: &Erasures) -> Result<(), BoxError> {
     let (journal, charged_at) = (shared.journal.clone(), Mutex::new(Instant::now()));
     let keep = move |entity: &EntityId, seq: Seq| {
         // Saves wait for the purge, so it does not pause. The other background work does.
-        journal.rest_after(std::mem::replace(&mut *lock(&charged_at), Instant::now()).elapsed());
+        let mut charged_at = lock(&charged_at);
+        if charged_at.elapsed() >= CHARGE_INTERVAL {
+            journal.rest_after(std::mem::replace(&mut *charged_at, Instant::now()).elapsed());
+        }
         !erased.contains(entity)
             && trimmed.get(entity).is_none_or(|to| seq >= *to)
             && !dropped.contains(&map.of(entity))

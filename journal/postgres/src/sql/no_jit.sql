@@ -1,6 +1,6 @@
 -- PostgreSQL never analyzes a table with few changes, and assumes that it has about a thousand rows.
--- It would then compile the statement in `poll` for every call, which takes over 10 ms. Functions
--- without settings are left alone, because a setting prevents their inlining.
+-- It would then compile the statement in `poll` for every call, which takes over 10 ms. Only the
+-- functions that already set `lock_timeout` change, because a setting prevents inlining.
 DECLARE
     routine regprocedure;
 BEGIN

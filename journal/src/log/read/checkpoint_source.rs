@@ -17,6 +17,7 @@ use crate::{
             frame::{Header, Kind},
         },
         segment::{
+            cursor::ParkedCursors,
             erased::Erased,
             file_set::{FileSet, Label, Source},
             index::{EntityIndex, Run},
@@ -183,6 +184,22 @@ impl Image {
     ///
     /// Returns [`JournalError::Corrupt`] if the cursor is malformed, or any read error.
     pub(crate) fn seek(&mut self, cursor: &[u8]) -> Result<(), JournalError> {
+        self.resume(cursor, &ParkedCursors::default())
+    }
+
+    /// Keeps the position of an image that is between two entities, for [`resume`](Self::resume).
+    pub(super) fn park(self, parked: &ParkedCursors) {
+        if let (ImageCursor::Entity(entity), None) = (self.place, self.current) {
+            parked.park(entity, self.parts.into_cursors());
+        }
+    }
+
+    /// Like [`seek`](Self::seek), but uses the cursors that are parked with this image's files.
+    pub(super) fn resume(
+        &mut self,
+        cursor: &[u8],
+        parked: &ParkedCursors,
+    ) -> Result<(), JournalError> {
         let place =
             ImageCursor::decode(cursor).ok_or_else(|| damaged("the cursor is malformed"))?;
         self.current = None;
@@ -190,7 +207,13 @@ impl Image {
             ImageCursor::Batch(entity, _) | ImageCursor::Entity(entity) => Some(entity),
             ImageCursor::Start | ImageCursor::End => None,
         };
-        self.parts.seek(entity)?;
+        let parked = match &place {
+            ImageCursor::Entity(entity) if self.map.of(entity) == self.cut.shard => {
+                parked.take(entity)
+            }
+            _ => None,
+        };
+        self.parts.resume(entity, parked.unwrap_or_default())?;
         match &place {
             ImageCursor::Entity(entity) => self.parts.take(entity, |_, _| {})?,
             ImageCursor::Batch(entity, seq) => {

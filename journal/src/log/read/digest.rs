@@ -49,7 +49,7 @@ pub(crate) fn digest(
 ) -> Result<(Digest, usize), JournalError> {
     let image = Image::unread(files, shard, LogId { term: 0, index }, Term(0))?;
     let mut image = if planted!(IgnoresCut) { image } else { image.exact()? };
-    image.seek(from)?;
+    image.resume(from, &files.parked)?;
     let mut hasher = Xxh3::new();
     let mut cost = 0;
     while cost < RANGE_BYTES
@@ -60,6 +60,7 @@ pub(crate) fn digest(
         cost += chunk.len() + if is_entity { ENTITY_BYTES } else { 0 };
     }
     let next = (*image.place() != ImageCursor::End).then(|| image.cursor());
+    image.park(&files.parked);
     Ok((Digest { hash: hasher.digest(), next }, cost))
 }
 

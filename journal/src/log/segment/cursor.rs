@@ -120,19 +120,19 @@ impl Cursor {
     }
 }
 
-/// The cursors with which the latest pages of listings ended, each with that page's last entity. The
-/// next page then needs no seek, which would read every file.
+/// The cursors with which the latest pages of listings and scrubs ended, each with that page's last
+/// entity. The next page then needs no seek, which would read every file.
 #[derive(Default)]
 pub(crate) struct ParkedCursors(Mutex<VecDeque<(EntityId, Vec<Cursor>)>>);
 
 impl ParkedCursors {
-    /// The number of listings that are kept. Each holds a directory page for every file.
-    const LISTINGS: usize = 4;
+    /// The number of positions that are kept. Each holds a directory page for every file.
+    const KEPT: usize = 6;
 
     pub(crate) fn park(&self, after: EntityId, cursors: Vec<Cursor>) {
         let mut parked = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         parked.push_front((after, cursors));
-        parked.truncate(Self::LISTINGS);
+        parked.truncate(Self::KEPT);
     }
 
     pub(crate) fn take(&self, after: &EntityId) -> Option<Vec<Cursor>> {

@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::sealed::Sealed;
-use crate::disk::DiskFile;
+use crate::{buggify::buggify, disk::DiskFile};
 
 const BLOCK_BYTES: usize = 64 << 10;
 /// A rewrite reads from the directory, from an entity's batches and from the next entity's frame.
@@ -17,7 +17,8 @@ const MANY_ENTITIES: u64 = 256;
 
 /// Returns another handle for reading a whole file in order. Tiered files have their own buffers.
 pub(super) fn buffered(sealed: &Arc<Sealed>) -> Arc<Sealed> {
-    if sealed.objects.is_some() || sealed.trailer.entities < MANY_ENTITIES {
+    let is_small = sealed.trailer.entities < MANY_ENTITIES && !buggify("small_file_read_ahead");
+    if sealed.objects.is_some() || is_small {
         return sealed.clone();
     }
     let file = ReadAhead { file: sealed.file.clone(), blocks: Mutex::default() };

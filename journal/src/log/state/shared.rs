@@ -52,6 +52,8 @@ const BACKGROUND_SHARE: u64 = 250_000;
 const MAX_CHARGE: Duration = Duration::from_secs(1);
 /// The pause from which nothing more is charged, so that urgent work leaves no lasting debt.
 const MAX_REST: Duration = Duration::from_secs(2);
+/// The longest pause as a multiple of the step before it, so that urgent work starves no job.
+const MAX_REST_PER_STEP: u32 = 32;
 
 /// How long a checkpoint installation or a purge waits for the next segment.
 const SEGMENT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -281,10 +283,13 @@ impl LogContext {
         if !self.sync_latency.is_busy() {
             return Duration::ZERO;
         }
-        if self.background.turn(0) >= MAX_REST {
-            return MAX_REST;
-        }
-        self.background.turn(worked.min(MAX_CHARGE).as_micros() as usize)
+        let worked = worked.min(MAX_CHARGE);
+        let rest = if self.background.turn(0) >= MAX_REST {
+            MAX_REST
+        } else {
+            self.background.turn(worked.as_micros() as usize)
+        };
+        rest.min(worked * MAX_REST_PER_STEP)
     }
 
     /// Returns how long the scrub pauses after a step that has read `bytes`.

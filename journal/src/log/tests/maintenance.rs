@@ -695,7 +695,23 @@ async fn later_pages_of_a_listing_read_only_their_own_entities() {
     assert!(reads < 400, "{reads} reads for 200 entities in 20 files");
 }
 
-/// Each range of a scrub begins with a seek.
+#[tokio::test(start_paused = true)]
+async fn scrub_range_continues_without_a_seek() {
+    let disk = CrashDisk::default();
+    let log = log_with_files(&disk, 30, 40).await;
+    let (files, at) = (log.shared().files.now(), log.applied(ShardId(0)).unwrap().index);
+    let read = |from: &[u8]| {
+        let before = disk.reads();
+        let (digest, _) = crate::log::read::digest::digest(&files, ShardId(0), at, from).unwrap();
+        (digest, disk.reads() - before)
+    };
+    let second = read(&first_range()).0.next.unwrap();
+    let ((resumed, fewer), (sought, more)) = (read(&second), read(&second));
+    assert_eq!(resumed, sought);
+    assert!(fewer + 30 <= more, "{fewer} reads instead of {more} for 30 files");
+}
+
+/// A range of a scrub begins with a seek if the files have changed.
 #[tokio::test(start_paused = true)]
 async fn seek_reads_no_entities_before_its_target() {
     let disk = CrashDisk::default();
@@ -729,7 +745,7 @@ async fn background_work_gets_a_quarter_of_a_busy_log_and_all_of_an_idle_one() {
     }
     // Work that does not pause delays the rest, but only until shortly after its end.
     let rests = (0..10_000).map(|_| shared.rest_after(step));
-    assert_eq!(rests.max(), Some(Duration::from_secs(2)));
+    assert_eq!(rests.max(), Some(32 * step));
     sleep(Duration::from_millis(2_100)).await;
     assert_eq!(shared.rest_after(step), Duration::ZERO);
 }
