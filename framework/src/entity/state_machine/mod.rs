@@ -50,7 +50,7 @@ use crate::{
         context::Context,
         erased::{BoxEntity, BoxState, Events},
         erased_effect::{BoxEnvelope, Envelope, ErasedEffect, TimerChange, panic_text},
-        error::AskError,
+        error::{AskError, UNKNOWN_LEVEL},
         metadata::Metadata,
         multi_site::stamp::Replica,
         settings::EntitySettings,
@@ -488,6 +488,11 @@ impl StateMachine {
                     }
                 }
                 return Some(what);
+            }
+            // Without its digest, another request with this id would get this one's reply.
+            if digest.is_some() && (rules.level)() == UNKNOWN_LEVEL {
+                envelope.reject(AskError::needs_level(binding::LEVEL, UNKNOWN_LEVEL));
+                return Some(ReplyKind::Read);
             }
         }
         let known = self.reply_if_duplicate(envelope);
