@@ -14,7 +14,10 @@ use duractor_journal::env::{Memory, Offload};
 
 use crate::{entity::error::AskError, support::locks::lock};
 
-const SAMPLE_INTERVAL_MS: u64 = 50;
+/// The longest time between two measurements while the node is in use.
+pub(crate) const SAMPLE_INTERVAL_MS: u64 = 50;
+/// Measurements are frequent enough that this many bytes per millisecond cannot use the free memory.
+const FASTEST_GROWTH: u64 = 16 << 20;
 /// How long after the last growth the number of entities may rise again, and commands are accepted.
 const CALM_MS: u64 = 2_000;
 /// The share of the limit, in thousandths, above which growth passivates entities.
@@ -84,7 +87,7 @@ impl MemoryBudget {
         if self.is_full() { Err(AskError::NodeBusy { open: 0 }) } else { Ok(()) }
     }
 
-    fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.is_full.load(Relaxed)
     }
 
@@ -95,6 +98,8 @@ impl MemoryBudget {
         let Memory { used, limit } = process.memory()?;
         let limit = Some(self.limit.load(Relaxed)).filter(|it| *it > 0).unwrap_or(limit);
         let free = limit.saturating_sub(used);
+        let interval = (free / FASTEST_GROWTH).clamp(2, SAMPLE_INTERVAL_MS);
+        self.next_sample_ms.store(now + interval, Relaxed);
         let most_free = self.most_free.fetch_max(free, Relaxed).max(free);
         let budget = most_free.saturating_mul(2).clamp(limit / 10, limit);
         let share = used.saturating_sub(limit - budget).saturating_mul(1000) / budget.max(1);

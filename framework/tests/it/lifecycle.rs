@@ -794,6 +794,23 @@ async fn growing_memory_passivates_entities_and_then_rejects_commands() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn accepted_commands_load_no_states_while_the_memory_is_nearly_exhausted() {
+    let process = Arc::new(Process(Env::production(), AtomicU64::new(100)));
+    let env = Env { offload: process.clone(), ..Env::production() };
+    let node = World::new().builder().env(env).register(Account::default()).start().await.unwrap();
+    let send = |key: usize| account(&node, &key.to_string()).ask(Add { by: 1 }).into_future();
+    let replies = Vec::from_iter((0..400).map(send));
+    process.1.store(950, Ordering::Relaxed);
+    tokio::time::advance(millis(3)).await;
+    wait(1_000).await;
+    assert_eq!(active::<Account>(&node), 0);
+    for reply in replies {
+        assert_eq!(reply.await.unwrap(), 1);
+    }
+    finish(node).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn application_that_uses_most_of_the_memory_keeps_its_entities() {
     let process = Arc::new(Process(Env::production(), AtomicU64::new(880)));
     let env = Env { offload: process.clone(), ..Env::production() };

@@ -1,17 +1,21 @@
 //! Recovery permits. They limit the number of concurrent recoveries on a node, so that a burst of
-//! commands to passivated entities does not become a burst of reads.
+//! commands to passivated entities does not become a burst of reads. No recovery begins while
+//! the memory is nearly exhausted.
 //!
 //! Previous phase: [`await_ownership`](super::await_ownership). Next phase:
 //! [`snapshot`](super::snapshot).
 
 use std::{pin::pin, time::Duration};
 
-use tokio::{sync::OwnedSemaphorePermit, time::timeout};
+use tokio::{
+    sync::OwnedSemaphorePermit,
+    time::{sleep, timeout},
+};
 
 use super::Halt;
 use crate::{
     entity::{error::AskError, system_state::is_reserved},
-    runtime::mailbox::Mailbox,
+    runtime::{mailbox::Mailbox, memory_budget::SAMPLE_INTERVAL_MS},
     support::task::deadline,
 };
 
@@ -28,7 +32,17 @@ pub(super) async fn acquire(mailbox: &Mailbox) -> Result<Option<OwnedSemaphorePe
     }
     // With a zero timeout, the loop would never yield.
     let max_wait = (mailbox.kind.settings().ask_timeout / 2).max(Duration::from_millis(1));
-    let mut acquisition = pin!(mailbox.kind.shared.permits.clone().acquire_owned());
+    let shared = &mailbox.kind.shared;
+    let mut acquisition = pin!(async {
+        let permit = shared.permits.clone().acquire_owned().await;
+        // The commands that were accepted earlier could otherwise load states without limit.
+        shared.check_memory();
+        while shared.memory.is_full() {
+            sleep(Duration::from_millis(SAMPLE_INTERVAL_MS)).await;
+            shared.check_memory();
+        }
+        permit
+    });
     loop {
         match timeout(max_wait, acquisition.as_mut()).await {
             Ok(Ok(permit)) => return Ok(Some(permit)),
@@ -39,10 +53,11 @@ pub(super) async fn acquire(mailbox: &Mailbox) -> Result<Option<OwnedSemaphorePe
             // position.
             Err(_) if mailbox.is_awaited_after(deadline(max_wait)) => {}
             Err(_) => {
-                let reason = format!(
-                    "too many entities are recovering; no permit became available within \
-                     {max_wait:?}"
-                );
+                let cause = match shared.memory.is_full() {
+                    true => "the node's memory is nearly exhausted",
+                    false => "too many entities are recovering",
+                };
+                let reason = format!("{cause}; no permit became available within {max_wait:?}");
                 return Err(Halt::Refuse(AskError::Unavailable { shard: mailbox.shard(), reason }));
             }
         }
