@@ -57,7 +57,7 @@ impl Probe {
         NodeLog::open(config, env).await.map(|(log, _)| Self { log })
     }
 
-    fn group(&self, shard: ShardId) -> GroupLog {
+    pub(super) fn group(&self, shard: ShardId) -> GroupLog {
         self.log.group(shard)
     }
 

@@ -699,14 +699,14 @@ async fn later_pages_of_a_listing_read_only_their_own_entities() {
 async fn scrub_range_continues_without_a_seek() {
     let disk = CrashDisk::default();
     let log = log_with_files(&disk, 30, 40).await;
-    let (files, at) = (log.shared().files.now(), log.applied(ShardId(0)).unwrap().index);
-    let read = |from: &[u8]| {
+    let at = log.applied(ShardId(0)).unwrap().index;
+    let read = async |from: Bytes| {
         let before = disk.reads();
-        let (digest, _) = crate::log::read::digest::digest(&files, ShardId(0), at, from).unwrap();
+        let (digest, _) = log.group(ShardId(0)).digest(at, from).await.unwrap();
         (digest, disk.reads() - before)
     };
-    let second = read(&first_range()).0.next.unwrap();
-    let ((resumed, fewer), (sought, more)) = (read(&second), read(&second));
+    let second = read(first_range()).await.0.next.unwrap();
+    let ((resumed, fewer), (sought, more)) = (read(second.clone()).await, read(second).await);
     assert_eq!(resumed, sought);
     assert!(fewer + 30 <= more, "{fewer} reads instead of {more} for 30 files");
 }
