@@ -799,14 +799,12 @@ async fn accepted_commands_load_no_states_while_the_memory_is_nearly_exhausted()
     let env = Env { offload: process.clone(), ..Env::production() };
     let node = World::new().builder().env(env).register(Account::default()).start().await.unwrap();
     let send = |key: usize| account(&node, &key.to_string()).ask(Add { by: 1 }).into_future();
-    let replies = Vec::from_iter((0..400).map(send));
+    let replies = Vec::from_iter((0..400).map(send).map(tokio::spawn));
     process.1.store(950, Ordering::Relaxed);
     tokio::time::advance(millis(3)).await;
     wait(1_000).await;
-    assert_eq!(active::<Account>(&node), 0);
-    for reply in replies {
-        assert_eq!(reply.await.unwrap(), 1);
-    }
+    assert!(!replies.iter().any(|reply| reply.is_finished()));
+    all_succeed(replies).await;
     finish(node).await;
 }
 
