@@ -2,8 +2,9 @@
 //! is replayed at every event and one whose node crashes at random points.
 //!
 //! The test causes one event per second: it ends a call, or sends a signal or the cancellation.
-//! Sleeps end a few milliseconds after a full second, so that no two events race. `SIM_SEED` replays
-//! one seed, and `SIM_SEED_OFFSET` sets the first seed of the long run.
+//! Sleeps end at fixed tenths of a second, so that they race neither with those events nor with an
+//! ask, whose duration varies. `SIM_SEED` replays one seed, and `SIM_SEED_OFFSET` sets the first
+//! seed of the long run.
 
 use std::{env, ops::Range};
 
@@ -58,7 +59,7 @@ impl Generator {
     fn wait(&mut self, side: u64) -> Wait {
         match self.rng.below(3) {
             0 if !self.is_child => Wait::Signal,
-            0 | 1 => Wait::Sleep(self.rng.below(3) * 1_000 + 1_003 + 2 * side),
+            0 | 1 => Wait::Sleep(self.rng.below(3) * 1_000 + 1_100 + 100 * side),
             _ => Wait::Call(self.rng.below(2) + 10 * side),
         }
     }
@@ -72,7 +73,7 @@ impl Generator {
     }
 
     fn op(&mut self, depth: u64) -> Op {
-        let ms = self.rng.below(4) * 1_000 + 1_007;
+        let ms = self.rng.below(4) * 1_000 + 1_300;
         match self.rng.below(if depth == 0 { 11 } else { 18 }) {
             0 => Op::Ask(self.rng.below(3)),
             1 => Op::TrySignal,
@@ -111,13 +112,18 @@ impl Interpreter {
         note.is_some()
     }
 
+    /// Returns the time until `ms` after the start of the current second.
+    fn until(&self, ms: u64) -> Duration {
+        millis(ms - self.flow.now().0 % 1_000)
+    }
+
     #[track_caller]
     fn wait(&self, wait: Wait) -> LocalBoxFuture<'static, ()> {
         let (flow, this) = (&self.flow, self.clone());
         match wait {
             Wait::Call(it) => flow.call(Gated(it)).map(move |it| this.log(it)).boxed_local(),
             Wait::Sleep(ms) => {
-                flow.sleep(millis(ms)).map(move |it| this.log((ms, it))).boxed_local()
+                flow.sleep(self.until(ms)).map(move |it| this.log((ms, it))).boxed_local()
             }
             Wait::Signal => flow.signal().map(move |it| _ = this.log_note(it.ok())).boxed_local(),
             Wait::Cancellation => flow.cancelled().boxed_local(),
@@ -138,7 +144,9 @@ impl Interpreter {
             Op::Wait(wait) => self.wait(*wait).await,
             &Op::Ask(cents) => self.log(flow.ask::<Till, _>(&flow.key(), Deposit { cents }).await),
             Op::TrySignal => _ = self.log_note(flow.try_signal()),
-            Op::SignalWithin(ms) => _ = self.log_note(flow.signal_within(millis(*ms)).await.ok()),
+            Op::SignalWithin(ms) => {
+                _ = self.log_note(flow.signal_within(self.until(*ms)).await.ok())
+            }
             Op::Patch => self.log(flow.patched("patch")),
             Op::Progress => flow.set_progress::<Program>(&self.log.borrow().len()),
             &Op::OnRollback(wait) => {
@@ -151,7 +159,7 @@ impl Interpreter {
                 self.log(flow.child(&seed.to_string(), child).await);
             }
             Op::Shield(ops) => flow.shield(self.ops(ops)).await,
-            Op::Timeout(ms, ops) => self.log(flow.timeout(millis(*ms), self.ops(ops)).await),
+            Op::Timeout(ms, ops) => self.log(flow.timeout(self.until(*ms), self.ops(ops)).await),
             Op::Join([left, right]) => _ = join(self.ops(left), self.ops(right)).await,
             Op::EagerSelect([left, right]) => tokio::select! {
                 () = self.wait(*left) => self.log("left"),
