@@ -65,6 +65,7 @@ pub(crate) struct MemoryBudget {
     /// The most memory that has been free at any time.
     most_free: AtomicU64,
     next_sample_ms: AtomicU64,
+    next_grow_ms: AtomicU64,
     is_full: AtomicBool,
     /// Set while the memory is short.
     growth: Mutex<Option<Growth>>,
@@ -105,6 +106,9 @@ impl MemoryBudget {
         let share = used.saturating_sub(limit - budget).saturating_mul(1000) / budget.max(1);
         let is_exhausted = share >= EXHAUSTED;
 
+        // More frequent measurements must not raise the capacity faster.
+        let grow =
+            || self.next_grow_ms.fetch_update(Relaxed, Relaxed, is_due).ok().map(|_| Resize::Grow);
         let mut growth = lock(&self.growth);
         growth.take_if(|_| share < SHRINK_ABOVE - 10 * STEP);
         if growth.is_none() && share >= SHRINK_ABOVE {
@@ -113,7 +117,7 @@ impl MemoryBudget {
         }
         let Some(last) = &mut *growth else {
             self.is_full.store(false, Relaxed);
-            return Some(Resize::Grow);
+            return grow();
         };
         let step = if is_exhausted { 1 } else { STEP };
         let has_grown = share >= SHRINK_ABOVE.max(last.share + step);
@@ -131,7 +135,8 @@ impl MemoryBudget {
         }
         match (has_grown, is_calm) {
             (true, _) => Some(if is_exhausted { Resize::Empty } else { Resize::Shrink }),
-            (_, true) => Some(if share < GROW_BELOW { Resize::Grow } else { Resize::Keep }),
+            (_, true) if share < GROW_BELOW => grow(),
+            (_, true) => Some(Resize::Keep),
             _ => None,
         }
     }

@@ -786,7 +786,14 @@ async fn growing_memory_passivates_entities_and_then_rejects_commands() {
     wait(3_000).await;
     add_to_all().await;
     assert_eq!(active_at(99).await, 64, "an allocator may keep the memory that was freed");
-    active_at(50).await;
+    process.1.store(50, Ordering::Relaxed);
+    for key in 0..100 {
+        total(&node, &key.to_string()).await;
+        wait(2).await;
+    }
+    add_to_all().await;
+    let active = active_at(50).await;
+    assert!(active < 200, "frequent measurements raised the capacity to {active}");
     wait(60_000).await;
     add_to_all().await;
     assert_eq!(active_at(50).await, 400);
