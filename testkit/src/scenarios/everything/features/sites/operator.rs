@@ -125,6 +125,13 @@ impl Operator {
             && self.wan.operate(world, world.next_node(), status).await.is_ok_and(has_stopped)
     }
 
+    /// Returns how many events a standby has applied, plus the entities that it has verified.
+    async fn progress(&self, world: &World) -> Option<u64> {
+        let status = |site: site::Site| async move { site.status().await };
+        let status = self.wan.operate(world, world.next_node(), status).await.ok()?;
+        Some(status.events + status.verification.map_or(0, |it| it.entities))
+    }
+
     /// Restarts the standbys that have a rate limit without it. The load can exceed that limit.
     async fn lift_limits(swarm: &Swarm) -> Checked {
         for world in standbys(swarm) {
@@ -158,11 +165,17 @@ impl Operator {
             }
             switched
         };
-        let began = tokio::time::Instant::now();
+        let (began, first) = (tokio::time::Instant::now(), std::sync::OnceLock::new());
         let attempt = async || match self.wan.operate(world, world.next_node(), switch).await {
             Err(_) if self.is_left_behind(swarm, world).await => Ok(false),
-            Err(error) if began.elapsed() >= PATIENCE => {
-                Self::lift_limits(swarm).await.map_err(|it| it.to_string()).and(Err(error))
+            Err(error) if began.elapsed() >= PATIENCE / 3 => {
+                let progress = self.progress(world).await;
+                let has_advanced = progress.is_some_and(|it| it != *first.get_or_init(|| it));
+                // A restart would also end a hang, which must fail the run.
+                if has_advanced && began.elapsed() >= PATIENCE {
+                    Self::lift_limits(swarm).await.map_err(|it| it.to_string())?;
+                }
+                Err(error)
             }
             switched => switched.map(|_| true),
         };
