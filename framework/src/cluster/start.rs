@@ -206,7 +206,7 @@ impl ClusterComponents {
         }
         let own = identity.clone();
         let claim = self.blocking(move |disk, dir| Claim::read(disk, dir, &own)).await?;
-        if witness::is_outdated(self.config.witness.store(), &identity, claim).await? {
+        if witness::is_outdated(&self.config, &self.env, &identity, claim).await? {
             let cause = "the witness shows that the data directory is an old copy";
             tracing::error!(cause, "this node is asking to rejoin with an empty disk");
             return self.rejoin(&identity, cause.to_owned()).await;

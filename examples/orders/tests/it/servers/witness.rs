@@ -9,6 +9,8 @@ use std::{
     },
 };
 
+use duractor::{Env, config::witness::WitnessStore};
+use duractor_backup::witness::Witness;
 use tokio::task::JoinSet;
 
 use super::{
@@ -294,8 +296,8 @@ async fn let_both_continue_alone(witness: &Path) -> Pair {
 
 const BOTH_ALONE: &str = "have both continued alone";
 
-async fn assert_first_node_refuses_to_start(pair: &mut Pair, reason: &str) {
-    let restarted = pair.cluster.commands[0].stderr(Stdio::piped()).spawn().unwrap();
+async fn assert_refuses_to_start(pair: &mut Pair, at: usize, reason: &str) {
+    let restarted = pair.cluster.commands[at].stderr(Stdio::piped()).spawn().unwrap();
     let restarted = timeout(PATIENCE, restarted.wait_with_output()).await.unwrap().unwrap();
     assert!(!restarted.status.success());
     assert!(String::from_utf8_lossy(&restarted.stderr).contains(reason), "{restarted:?}");
@@ -310,9 +312,44 @@ async fn node_stops_for_good_if_both_have_continued_alone() {
     let has_stopped = async || pair.status(0).await.to_string().contains(BOTH_ALONE);
     until("node 1 says why it stops", has_stopped).await;
     pair.cluster.processes[0].kill().await.unwrap();
-    assert_first_node_refuses_to_start(&mut pair, BOTH_ALONE).await;
+    assert_refuses_to_start(&mut pair, 0, BOTH_ALONE).await;
     pair.cluster.commands[0].env_remove("DURACTOR_WITNESS_URL");
-    assert_first_node_refuses_to_start(&mut pair, BOTH_ALONE).await;
+    assert_refuses_to_start(&mut pair, 0, BOTH_ALONE).await;
+}
+
+#[tokio::test]
+#[ignore = "slow; .ci/servers runs it"]
+async fn node_that_returns_after_both_were_alone_keeps_its_directory_and_stops_the_other() {
+    for (is_repeated, is_running) in [(true, true), (false, true), (false, false)] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut pair = let_both_continue_alone(dir.path()).await;
+        pair.cluster.processes[0].kill().await.unwrap();
+        if is_repeated {
+            repeat_claim(dir.path()).await;
+        }
+        if !is_running {
+            pair.cluster.processes[1].kill().await.unwrap();
+        }
+        // The second start finds this node's own claim in the witness.
+        for _ in 0..2 {
+            assert_refuses_to_start(&mut pair, 0, BOTH_ALONE).await;
+        }
+        if is_running {
+            let has_stopped = async || pair.status(1).await.to_string().contains(BOTH_ALONE);
+            until("node 2 says why it stops", has_stopped).await;
+            pair.cluster.processes[1].kill().await.unwrap();
+        }
+        assert_refuses_to_start(&mut pair, 1, BOTH_ALONE).await;
+    }
+}
+
+/// Writes the newest claim again, as a node does if it gets no response to its first write.
+async fn repeat_claim(dir: &Path) {
+    let name = dir.read_dir().unwrap().next().unwrap().unwrap().file_name().into_string().unwrap();
+    let cluster_id = u64::from_str_radix(name.trim_start_matches("witness-"), 16).unwrap();
+    let witness = Witness::open(&format!("file://{}", dir.display()), &Env::production()).unwrap();
+    let (version, claim) = witness.newest(cluster_id).await.unwrap().unwrap();
+    assert!(witness.create(cluster_id, version + 1, claim).await.unwrap());
 }
 
 #[tokio::test]
@@ -323,10 +360,10 @@ async fn node_that_lost_its_claim_refuses_to_start_beside_another_sole_voter() {
     pair.cluster.processes[0].kill().await.unwrap();
     let claim = pair.cluster.dir.path().join("node1/log/WITNESS");
     fs::write(&claim, "damaged").unwrap();
-    assert_first_node_refuses_to_start(&mut pair, "missing or damaged").await;
+    assert_refuses_to_start(&mut pair, 0, "missing or damaged").await;
     fs::remove_file(claim).unwrap();
     pair.cluster.commands[0].env_remove("DURACTOR_WITNESS_URL");
-    assert_first_node_refuses_to_start(&mut pair, "missing or damaged").await;
+    assert_refuses_to_start(&mut pair, 0, "missing or damaged").await;
 }
 
 #[tokio::test]

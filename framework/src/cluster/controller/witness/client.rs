@@ -52,10 +52,57 @@ impl Client {
         }
     }
 
+    /// Reads the first record from the version that `granted` a claim onwards that lacks that claim.
+    pub(super) async fn after_claim(
+        &mut self,
+        claim: u64,
+        granted: u64,
+    ) -> Result<Option<Record>, String> {
+        let mut after = granted.saturating_sub(1);
+        loop {
+            let read = timeout(TIMEOUT, self.store.first_after(self.cluster_id, after)).await;
+            let read = read.map_err(|_| timed_out())?.map_err(|error| error.to_string())?;
+            let Some((number, bytes)) = read.filter(|it| it.0 > after) else { return Ok(None) };
+            match Record::decode(&bytes)? {
+                record if record.has_claim(claim) => after = number,
+                record => return Ok(Some(record)),
+            }
+        }
+    }
+
     /// Writes a version, or returns `false` if it exists. After an error, it may still be written.
     pub(super) async fn create(&mut self, (number, record): &Version) -> Result<bool, String> {
         let created =
             timeout(TIMEOUT, self.store.create(self.cluster_id, *number, record.encode()));
         created.await.map_err(|_| timed_out())?.map_err(|error| error.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+    use futures_util::future::{ok, pending};
+
+    use super::*;
+
+    /// A store that never answers its first read.
+    struct HangsOnce(AtomicBool);
+
+    impl WitnessStore for HangsOnce {
+        fn newest(&self, _: u64) -> Reading {
+            if self.0.swap(true, Relaxed) { Box::pin(ok(None)) } else { Box::pin(pending()) }
+        }
+
+        fn create(&self, _: u64, _: u64, _: Vec<u8>) -> WitnessFuture<bool> {
+            Box::pin(ok(true))
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn unanswered_read_does_not_block_the_next() {
+        let mut client = Client::new(Arc::new(HangsOnce(AtomicBool::new(false))), 1);
+        assert_eq!(client.read().await, Err(timed_out()));
+        assert_eq!(client.read().await, Ok(Version::default()));
     }
 }

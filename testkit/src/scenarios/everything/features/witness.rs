@@ -42,6 +42,10 @@ impl WitnessStore for Access {
         }
     }
 
+    fn first_after(&self, cluster_id: u64, version: u64) -> WitnessFuture<Option<(u64, Vec<u8>)>> {
+        self.store.first_after(cluster_id, version)
+    }
+
     fn create(&self, cluster_id: u64, version: u64, contents: Vec<u8>) -> WitnessFuture<bool> {
         self.store.create(cluster_id, version, contents)
     }
