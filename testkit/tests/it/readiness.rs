@@ -56,6 +56,30 @@ fn restarted_node_is_ready_once_it_has_caught_up_under_load() {
 }
 
 #[test]
+fn node_that_missed_splits_is_ready_once_the_new_shards_have_caught_up() {
+    passes(sim(3), 2, async |world: World| {
+        ready(&world, &[1, 2, 3]).await;
+        world.kill(3);
+        stay_ready(&world, &[1, 2], secs(2)).await;
+        // Node 3 learns of each new shard only from the log of the one before it.
+        let mut shard = ShardId(1);
+        for _ in 0..3 {
+            shard = world.cluster(1).unwrap().split(shard, "a test").await.unwrap();
+        }
+        for key in 0..100 {
+            world.ask::<Counter, _>(key.to_string(), Count).await.unwrap();
+        }
+        let applied = |node| world.cluster(node).unwrap().groups().group(shard).applied_index;
+        let missed = applied(1).unwrap();
+        world.slow_disk(3, millis(100));
+        world.restart(3);
+        ready(&world, &[3]).await;
+        assert!(applied(3) >= Some(missed), "{:?} of {missed}", applied(3));
+        world.heal();
+    });
+}
+
+#[test]
 fn node_that_cannot_store_what_it_missed_is_not_ready() {
     passes(sim(3), 1, async |world: World| {
         ready(&world, &[1, 2, 3]).await;
