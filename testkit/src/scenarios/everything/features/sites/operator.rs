@@ -96,6 +96,11 @@ impl Operator {
         self.create(swarm, site, &swarm.primary(), |_| {}, rng).await
     }
 
+    async fn status(&self, world: &World) -> Result<SiteStatus, String> {
+        let status = |site: site::Site| async move { site.status().await };
+        self.wan.operate(world, world.next_node(), status).await
+    }
+
     /// Waits until a site has a status.
     pub(crate) async fn until(
         &self,
@@ -103,8 +108,7 @@ impl Operator {
         holds: impl Fn(&SiteStatus) -> bool,
     ) -> Checked<SiteStatus> {
         let attempt = async || {
-            let status = |site: site::Site| async move { site.status().await };
-            let status = self.wan.operate(world, world.next_node(), status).await?;
+            let status = self.status(world).await?;
             if holds(&status) { Ok(status) } else { Err(format!("{status:?}")) }
         };
         world.eventually("a site's status", attempt).await
@@ -119,16 +123,13 @@ impl Operator {
     /// Returns whether a standby has stopped, because its source cannot tell a failover of its
     /// database from a restore.
     async fn is_left_behind(&self, swarm: &Swarm, world: &World) -> bool {
-        let status = |site: site::Site| async move { site.status().await };
         let has_stopped = |it: SiteStatus| it.problems.iter().any(|it| it.contains("rolled back"));
-        has_unseen_failover(swarm)
-            && self.wan.operate(world, world.next_node(), status).await.is_ok_and(has_stopped)
+        has_unseen_failover(swarm) && self.status(world).await.is_ok_and(has_stopped)
     }
 
     /// Returns how many events a standby has applied, plus the entities that it has verified.
     async fn progress(&self, world: &World) -> Option<u64> {
-        let status = |site: site::Site| async move { site.status().await };
-        let status = self.wan.operate(world, world.next_node(), status).await.ok()?;
+        let status = self.status(world).await.ok()?;
         Some(status.events + status.verification.map_or(0, |it| it.entities))
     }
 
@@ -165,12 +166,13 @@ impl Operator {
             }
             switched
         };
-        let (began, first) = (tokio::time::Instant::now(), std::sync::OnceLock::new());
+        let (began, previous) = (tokio::time::Instant::now(), Lock::<Option<u64>>::default());
         let attempt = async || match self.wan.operate(world, world.next_node(), switch).await {
             Err(_) if self.is_left_behind(swarm, world).await => Ok(false),
             Err(error) if began.elapsed() >= PATIENCE / 3 => {
                 let progress = self.progress(world).await;
-                let has_advanced = progress.is_some_and(|it| it != *first.get_or_init(|| it));
+                let before = progress.and_then(|it| previous.lock().replace(it));
+                let has_advanced = before.is_some() && before != progress;
                 // A restart would also end a hang, which must fail the run.
                 if has_advanced && began.elapsed() >= PATIENCE {
                     Self::lift_limits(swarm).await.map_err(|it| it.to_string())?;
