@@ -5,19 +5,15 @@
 //! version is ever deleted, because a slow writer could then create it again and believe that it
 //! had won.
 
-use std::{
-    collections::BTreeSet,
-    error::Error,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering::Relaxed},
 };
 
 use bytes::Bytes;
 use duractor::config::witness::{WitnessFuture, WitnessStore};
 use duractor_journal::Env;
-use futures_util::{TryStreamExt, future};
+use futures_util::TryStreamExt;
 
 use crate::{
     error::BackupError,
@@ -69,24 +65,13 @@ impl Witness {
         Self { store, found: Arc::default() }
     }
 
-    /// Returns the versions above `after`.
-    async fn versions(&self, dir: &str, after: u64) -> Result<BTreeSet<u64>, StoreError> {
+    /// Returns the highest version above `after`.
+    async fn highest(&self, dir: &str, after: u64) -> Result<Option<u64>, StoreError> {
         let number = |name: String| name.rsplit_once('/')?.1.parse::<u64>().ok();
         let listed = self.store.list(dir, &names::prefix(dir, after));
-        listed.try_filter_map(|name| future::ok(number(name))).try_collect().await
-    }
-
-    async fn read(&self, dir: &str, version: u64) -> Result<Vec<u8>, Box<dyn Error + Send + Sync>> {
-        let name = names::prefix(dir, version);
-        let object = self.store.get(&name).await?;
-        let object = object.ok_or_else(|| format!("{name} has disappeared"))?;
-        let contents = envelope::open(&name, &object, None).map_err(|error| match error {
-            BackupError::Damaged { reason, .. } => format!(
-                "{name} is damaged: {reason}; delete the directory {dir} while both nodes run"
-            ),
-            error => error.to_string(),
-        });
-        Ok(contents?)
+        listed
+            .try_fold(None, async |highest: Option<u64>, name| Ok(highest.max(number(name))))
+            .await
     }
 }
 
@@ -100,22 +85,22 @@ impl WitnessStore for Witness {
         Box::pin(async move {
             let dir = dir(cluster_id);
             let after = witness.found.load(Relaxed).saturating_sub(1);
-            let mut highest = witness.versions(&dir, after).await?.pop_last();
+            let mut highest = witness.highest(&dir, after).await?;
             if highest.is_none() && after > 0 {
-                highest = witness.versions(&dir, 0).await?.pop_last();
+                highest = witness.highest(&dir, 0).await?;
             }
             witness.found.store(highest.unwrap_or(0), Relaxed);
             let Some(version) = highest else { return Ok(None) };
-            Ok(Some((version, witness.read(&dir, version).await?)))
-        })
-    }
-
-    fn first_after(&self, cluster_id: u64, version: u64) -> WitnessFuture<Option<(u64, Vec<u8>)>> {
-        let (witness, dir) = (self.clone(), dir(cluster_id));
-        Box::pin(async move {
-            let first = witness.versions(&dir, version).await?.pop_first();
-            let Some(first) = first else { return Ok(None) };
-            Ok(Some((first, witness.read(&dir, first).await?)))
+            let name = names::prefix(&dir, version);
+            let object = witness.store.get(&name).await?;
+            let object = object.ok_or_else(|| format!("{name} has disappeared"))?;
+            let contents = envelope::open(&name, &object, None).map_err(|error| match error {
+                BackupError::Damaged { reason, .. } => format!(
+                    "{name} is damaged: {reason}; delete the directory {dir} while both nodes run"
+                ),
+                error => error.to_string(),
+            });
+            Ok(Some((version, contents?)))
         })
     }
 

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use duractor_journal::{Env, JournalError, LogConfig, Member, Replication, Transport};
 
 use super::{
-    controller::witness,
+    controller::witness::start::{Check, Verdict},
     data_dir::{
         audit,
         claim::Claim,
@@ -15,7 +15,7 @@ use super::{
         set_aside, standalone,
     },
     links,
-    model::error::{ClusterError, RejectReason},
+    model::error::{ClusterError, RejectReason, file_error},
     planner::balance::Rules,
     protocol::{
         connect::{Connect, FileJournalOpener, OpenGroups},
@@ -199,17 +199,36 @@ impl ClusterComponents {
     /// Opens the journal. If it is damaged, missing or an old copy, and other nodes have its
     /// contents, the node rejoins instead.
     pub(super) async fn open(&self, identity: Identity) -> Result<Opened, ClusterError> {
-        if let Some(by) = self.read_counters(&identity).await?.outdated_by {
+        let counters = self.read_counters(&identity).await?;
+        if let Some(by) = counters.outdated_by {
             let cause = RejectReason::OutdatedDirectory { member: identity.member(), by };
             tracing::error!(%cause, "this node is asking to rejoin with an empty disk");
             return self.rejoin(&identity, format!("node {by} has seen a later state")).await;
         }
         let own = identity.clone();
         let claim = self.blocking(move |disk, dir| Claim::read(disk, dir, &own)).await?;
-        if witness::is_outdated(&self.config, &self.env, &identity, claim).await? {
-            let cause = "the witness shows that the data directory is an old copy";
-            tracing::error!(cause, "this node is asking to rejoin with an empty disk");
-            return self.rejoin(&identity, cause.to_owned()).await;
+        if let Some(other) = claim.and_then(|it| it.rival) {
+            return Err(ClusterError::Refused(RejectReason::BothAlone { other }));
+        }
+        if let Some(mut claim) = claim.filter(|it| it.granted.is_some())
+            && let Some(store) = self.config.witness.store()
+        {
+            let mut check = Check::new(store, &identity, claim);
+            match check.verdict(&counters).await? {
+                Verdict::Current => {}
+                Verdict::Outdated => {
+                    let cause = "the witness shows that the data directory is an old copy";
+                    tracing::error!(cause, "this node is asking to rejoin with an empty disk");
+                    return self.rejoin(&identity, cause.to_owned()).await;
+                }
+                Verdict::BothAlone { other, version } => {
+                    claim.rival = Some(other);
+                    if let Err(error) = self.stop_rival(check, claim, version).await {
+                        tracing::error!(%other, error, "cannot tell the other node to stop");
+                    }
+                    return Err(ClusterError::Refused(RejectReason::BothAlone { other }));
+                }
+            }
         }
         let damage = match self.try_open(identity.clone(), claim).await {
             Err(ClusterError::Journal(JournalError::Corrupt(damage))) => damage,
@@ -222,6 +241,16 @@ impl ClusterComponents {
         tracing::error!(%damage, "the log is damaged; this node is asking to rejoin with an \
                                   empty disk");
         self.rejoin(&identity, damage.to_string()).await
+    }
+
+    /// Stops the other node through the witness. The rival is saved first, because this node would
+    /// otherwise find its own claim there, and start.
+    async fn stop_rival(&self, mut check: Check, claim: Claim, version: u64) -> Result<(), String> {
+        let saved = self.blocking(move |disk, dir| {
+            Claim::save(Some(claim), disk, dir).map_err(|error| file_error(dir, &error))
+        });
+        saved.await.map_err(|error| error.to_string())?;
+        check.contest(version).await
     }
 
     /// Joins as the next incarnation, and sets the directory aside. Files move only after the

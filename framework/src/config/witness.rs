@@ -18,16 +18,6 @@ pub trait WitnessStore: Send + Sync + 'static {
     /// Returns the number and contents of a cluster's newest version, if it has any.
     fn newest(&self, cluster_id: u64) -> WitnessFuture<Option<(u64, Vec<u8>)>>;
 
-    /// Returns the number and contents of a cluster's lowest version above `version`, if it has any.
-    ///
-    /// A node that was alone uses this at its start, to tell an old copy of its directory from a
-    /// witness that has gone back. The default finds nothing, so the node assumes an old copy, sets
-    /// its directory aside and joins the other node.
-    fn first_after(&self, cluster_id: u64, version: u64) -> WitnessFuture<Option<(u64, Vec<u8>)>> {
-        let _ = (cluster_id, version);
-        Box::pin(async { Ok(None) })
-    }
-
     /// Stores a version durably, or returns `false` if it exists. For each version, at most one
     /// call may ever return `true`. A call that fails may still take effect, at any later time.
     ///

@@ -96,6 +96,12 @@ mod slow {
 
     #[test]
     #[ignore = "slow; .ci/full runs it"]
+    fn old_copy_of_a_sole_voter_rejoins_without_stopping_the_other() {
+        run_plan_of("old-claim-accepted");
+    }
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
     fn copies_and_clones_leave_their_original_intact() {
         run_plan_of("copy-owns-objects");
     }

@@ -190,10 +190,6 @@ async fn each_version_is_created_once_and_is_checked_when_read() {
         assert!(!witness.create(7, version, b"late".to_vec()).await.unwrap());
         assert_eq!(witness.newest(7).await.unwrap(), Some((version, b"{}".to_vec())));
     }
-    store.objects().remove("witness-0000000000000007/000000000002");
-    for (after, first) in [(0, Some(1)), (1, Some(3)), (3, None)] {
-        assert_eq!(witness.first_after(7, after).await.unwrap().map(|it| it.0), first);
-    }
     let third = "witness-0000000000000007/000000000003";
     let first = store.objects()["witness-0000000000000007/000000000001"].clone();
     store.objects().insert(third.into(), first);

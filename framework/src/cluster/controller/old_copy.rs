@@ -51,10 +51,11 @@ pub(crate) async fn run(shared: Arc<ClusterContext>) {
     }
 }
 
-/// Returns a number that changes with every vote and entry of this node.
+/// Returns a number that changes with every vote, entry and claim to the witness of this node.
 fn progress(shared: &ClusterContext) -> u64 {
     let groups = shared.all_groups().into_iter();
-    groups.flat_map(|it| [it.term.0, it.last_index.unwrap_or(0)]).fold(0, u64::wrapping_add)
+    let alone = u64::from(shared.identity().is_alone) << 63;
+    groups.flat_map(|it| [it.term.0, it.last_index.unwrap_or(0)]).fold(alone, u64::wrapping_add)
 }
 
 /// Writes the counters, and returns whether they are durable.

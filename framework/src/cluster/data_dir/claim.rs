@@ -10,7 +10,10 @@ use super::{
     files::{if_found, read_file},
     identity::{Identity, parse_format, write_atomically},
 };
-use crate::cluster::model::error::{ClusterError, file_error};
+use crate::cluster::model::{
+    error::{ClusterError, file_error},
+    witness::{Excluded, Record, Seat},
+};
 
 const FILE: &str = "WITNESS";
 /// The only format so far.
@@ -29,10 +32,13 @@ pub(crate) struct Claim {
     /// The other node, if it is known to have continued alone too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) rival: Option<Member>,
+    /// `None` if an earlier release made the claim.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    excluded: Option<Excluded>,
 }
 
 impl Claim {
-    pub(crate) fn new(identity: &Identity, id: u64) -> Self {
+    pub(crate) fn new(identity: &Identity, id: u64, excluded: Option<Excluded>) -> Self {
         let member = identity.member();
         Self {
             format: FORMAT,
@@ -41,7 +47,13 @@ impl Claim {
             id,
             granted: None,
             rival: None,
+            excluded,
         }
+    }
+
+    /// Returns the witness's record of this claim, for the process that has this token.
+    pub(crate) fn record(&self, token: u64) -> Record {
+        Record::claimed(Seat { member: self.member, token }, self.id, self.excluded)
     }
 
     /// Reads the claim in a data directory. One from before a forced cluster is ignored, and so is
@@ -104,6 +116,9 @@ mod tests {
         assert!(parse(&stored[1..]).is_err());
         let contested = serde_json::to_string(&Claim { rival: Some(Member::new(1, 1)), ..read });
         assert!(contested.unwrap().ends_with(r#""granted":3,"rival":{"node":1,"incarnation":1}}"#));
+        let excluded = Some(Excluded { member: Member::new(1, 1), heard: 5 });
+        let named = serde_json::to_string(&Claim { excluded, ..read }).unwrap();
+        assert!(named.ends_with(r#""excluded":{"member":{"node":1,"incarnation":1},"heard":5}}"#));
     }
 
     /// A crash can leave a claim that the identity does not record yet.

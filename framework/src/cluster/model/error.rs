@@ -409,6 +409,18 @@ pub enum ClusterError {
         /// The cause of the failure.
         reason: String,
     },
+    /// The node was running alone, the other node has continued alone since, and nothing shows
+    /// whether that node has this one's writes.
+    #[error(
+        "this node was running alone, but its witness now names node {other}. If this data \
+         directory is an old copy, start with an empty one. Otherwise the witness has gone back, and \
+         each node may have writes that the other lacks: stop both, compare them with `duractor \
+         dump`, and run `duractor force-new-cluster` on the one to keep"
+    )]
+    WitnessNamesOther {
+        /// The other node.
+        other: Member,
+    },
 }
 
 /// Delegates to `Display`, so that `unwrap` and a `main` that returns this error print a readable

@@ -31,6 +31,15 @@ pub(crate) struct Standing {
     pub(crate) is_unfit: bool,
 }
 
+/// The member that a claim excludes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Excluded {
+    pub(crate) member: Member,
+    /// The highest counter that the holder has heard from it. A directory of that member with a
+    /// lower counter is an old copy.
+    pub(crate) heard: u64,
+}
+
 /// One version of the record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
@@ -39,18 +48,21 @@ pub(crate) struct Record {
     in_sync: Vec<Seat>,
     /// Set while the only one of them may continue alone. Its data directory has the same number.
     claim: Option<u64>,
+    /// Set with a claim. Earlier releases neither write nor read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) excluded: Option<Excluded>,
 }
 
 impl Default for Record {
     fn default() -> Self {
-        Self { format: FORMAT, in_sync: Vec::new(), claim: None }
+        Self { format: FORMAT, in_sync: Vec::new(), claim: None, excluded: None }
     }
 }
 
 impl Record {
     /// Returns the record with which a process claims to continue alone.
-    pub(crate) fn claimed(by: Seat, claim: u64) -> Self {
-        Self { in_sync: vec![by], claim: Some(claim), ..Self::default() }
+    pub(crate) fn claimed(by: Seat, claim: u64, excluded: Option<Excluded>) -> Self {
+        Self { in_sync: vec![by], claim: Some(claim), excluded, ..Self::default() }
     }
 
     /// Returns the record that ends any claim, and has these seats.
@@ -104,9 +116,14 @@ mod tests {
     fn record_matches_golden_bytes() {
         let golden =
             r#"{"format":1,"in_sync":[{"member":{"node":2,"incarnation":1},"token":7}],"claim":9}"#;
-        let record = Record::claimed(Seat { member: Member::new(2, 1), token: 7 }, 9);
+        let record = Record::claimed(Seat { member: Member::new(2, 1), token: 7 }, 9, None);
         assert_eq!(String::from_utf8_lossy(&record.encode()), golden);
-        assert_eq!(Record::decode(golden.as_bytes()), Ok(record));
+        assert_eq!(Record::decode(golden.as_bytes()), Ok(record.clone()));
         assert!(Record::decode(golden.replacen('1', "2", 1).as_bytes()).is_err());
+
+        let golden = golden
+            .replace("9}", r#"9,"excluded":{"member":{"node":1,"incarnation":3},"heard":5}}"#);
+        let excluded = Some(Excluded { member: Member::new(1, 3), heard: 5 });
+        assert_eq!(Record::decode(golden.as_bytes()), Ok(Record { excluded, ..record }));
     }
 }

@@ -52,24 +52,6 @@ impl Client {
         }
     }
 
-    /// Reads the first record from the version that `granted` a claim onwards that lacks that claim.
-    pub(super) async fn after_claim(
-        &mut self,
-        claim: u64,
-        granted: u64,
-    ) -> Result<Option<Record>, String> {
-        let mut after = granted.saturating_sub(1);
-        loop {
-            let read = timeout(TIMEOUT, self.store.first_after(self.cluster_id, after)).await;
-            let read = read.map_err(|_| timed_out())?.map_err(|error| error.to_string())?;
-            let Some((number, bytes)) = read.filter(|it| it.0 > after) else { return Ok(None) };
-            match Record::decode(&bytes)? {
-                record if record.has_claim(claim) => after = number,
-                record => return Ok(Some(record)),
-            }
-        }
-    }
-
     /// Writes a version, or returns `false` if it exists. After an error, it may still be written.
     pub(super) async fn create(&mut self, (number, record): &Version) -> Result<bool, String> {
         let created =

@@ -18,7 +18,7 @@
 //! process has seen grants nothing, and is replaced by a newer one.
 
 mod client;
-mod start;
+pub(crate) mod start;
 mod status;
 mod takeover;
 
@@ -28,7 +28,6 @@ use duractor_journal::{GroupStatus, Member, ShardId, Transport, transport::Proto
 use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep, timeout};
 
-pub(crate) use self::start::is_outdated;
 use self::{
     client::{Client, Version},
     takeover::Watch,
@@ -245,7 +244,7 @@ impl Task {
             return;
         }
         let claim = self.claim.filter(|_| self.is_alone());
-        let record = claim.map_or_else(Record::default, |it| Record::claimed(self.seat, it.id));
+        let record = claim.map_or_else(Record::default, |it| it.record(self.seat.token));
         // The first write competes with a peer that has not noticed.
         if self.write(record.clone()).await && self.is_rolled_back() {
             self.create((self.floor, record)).await;
@@ -364,6 +363,8 @@ impl Task {
         if self.claim.is_some() {
             shared.change_identity(|it| it.is_alone = false).await.map_err(|it| it.to_string())?;
             self.save(None).await?;
+            // The next counter lets the peer expose any copy that still has the claim.
+            shared.copy_check.changed.notify_one();
         }
         if !is_granted(&self.known.1, theirs) && self.write(Record::seating(theirs, own)).await {
             tracing::info!(%peer, "recorded in the witness that the other node is in sync");

@@ -1,67 +1,135 @@
 //! The check before a node that has continued alone starts again.
+//!
+//! Such a node is the only voter, so no peer would stop it if its directory were an old copy. The
+//! other node's claim does not prove that it is one, because the witness may have gone back. This
+//! directory then has the only copy of some writes. The counter in that claim tells the two apart.
 
-use duractor_journal::{Env, Member};
+use std::sync::Arc;
 
-use super::client::Client;
+use duractor_journal::Member;
+
+use super::client::{Client, Version};
 use crate::{
     cluster::{
-        data_dir::{claim::Claim, identity::Identity},
-        model::{
-            error::{ClusterError, RejectReason},
-            witness::{Record, Seat},
-        },
+        data_dir::{claim::Claim, counters::PeerCounters, identity::Identity},
+        model::error::ClusterError,
     },
-    config::Config,
+    config::witness::WitnessStore,
 };
 
-/// Returns whether this node has ended a granted claim, which shows that the directory with that
-/// claim is an old copy. Such a node is the only voter, so no peer would stop it.
-///
-/// A claim ends with a version that has no holder. If the other node's claim comes first, the
-/// witness has gone back, and this directory may have the only copy of acknowledged writes.
-pub(crate) async fn is_outdated(
-    config: &Config,
-    env: &Env,
-    identity: &Identity,
-    claim: Option<Claim>,
-) -> Result<bool, ClusterError> {
-    let Some(mut claim @ Claim { granted: Some(granted), .. }) = claim else { return Ok(false) };
-    if let Some(other) = claim.rival {
-        return Err(both_alone(other));
-    }
-    let Some(store) = config.witness.store() else { return Ok(false) };
-    let unreadable = |reason| ClusterError::WitnessUnreadable { reason };
-    let mut client = Client::new(store, identity.cluster_id);
-    let (number, newest) = client.read().await.map_err(unreadable)?;
-    if newest.has_claim(claim.id) || planted!(OldClaimAccepted) {
-        return Ok(false);
-    }
-    let next = match number > granted {
-        true => client.after_claim(claim.id, granted).await.map_err(unreadable)?,
-        false => (number == granted).then(|| newest.clone()),
-    };
-    let me = identity.member();
-    let Some(other) = next.as_ref().and_then(Record::holder).filter(|it| it.node != me.node) else {
-        let reason = "it is older than this node's claim, as if a share is not mounted";
-        return if number > granted { Ok(true) } else { Err(unreadable(reason.into())) };
-    };
-
-    claim.rival = Some(other);
-    let (disk, dir) = (env.disk.clone(), config.node.data_dir.clone());
-    let saved = env.offload(move || Claim::save(Some(claim), &*disk, &dir)).await;
-    // The other node stops when it reads this claim. Only the saved refusal keeps this node from
-    // starting with it.
-    if next == Some(newest) {
-        let own = Record::claimed(Seat { member: me, token: 0 }, claim.id);
-        let is_told = matches!(saved, Some(Ok(())))
-            && client.create(&(number.saturating_add(1), own)).await == Ok(true);
-        if !is_told {
-            tracing::error!(%other, "cannot tell the other node to stop, so it may still serve");
-        }
-    }
-    Err(both_alone(other))
+/// What the witness shows about a data directory that has a granted claim.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// The claim is still in force.
+    Current,
+    /// The directory is an old copy.
+    Outdated,
+    /// The other node has claimed this version without having seen the end of this node's claim.
+    BothAlone { other: Member, version: u64 },
 }
 
-fn both_alone(other: Member) -> ClusterError {
-    ClusterError::Refused(RejectReason::BothAlone { other })
+/// A node's access to its witness before it starts.
+pub(crate) struct Check {
+    client: Client,
+    me: Member,
+    claim: Claim,
+}
+
+impl Check {
+    pub(crate) fn new(store: Arc<dyn WitnessStore>, identity: &Identity, claim: Claim) -> Self {
+        Self { client: Client::new(store, identity.cluster_id), me: identity.member(), claim }
+    }
+
+    /// Reads the witness. Returns an error if it proves nothing.
+    pub(crate) async fn verdict(
+        &mut self,
+        counters: &PeerCounters,
+    ) -> Result<Verdict, ClusterError> {
+        let newest = self.client.read().await.map_err(unreadable)?;
+        let counter = newest.1.holder().and_then(|holder| counters.own(holder));
+        judge(self.me, self.claim, counter, newest)
+    }
+
+    /// Writes this node's claim after the other's, which stops that node.
+    pub(crate) async fn contest(&mut self, version: u64) -> Result<(), String> {
+        let next = (version.saturating_add(1), self.claim.record(0));
+        self.client.create(&next).await?.then_some(()).ok_or("the witness has changed".into())
+    }
+}
+
+/// Compares a claim with the newest version. `counter` is this node's counter for that version's
+/// holder, if it is known.
+fn judge(
+    me: Member,
+    claim: Claim,
+    counter: Option<u64>,
+    (version, record): Version,
+) -> Result<Verdict, ClusterError> {
+    if record.has_claim(claim.id) || planted!(OldClaimAccepted) {
+        return Ok(Verdict::Current);
+    }
+    let granted = claim.granted.unwrap_or(0);
+    let is_against_me = record.excluded.is_none_or(|it| it.member == me);
+    let rival = record.holder().filter(|it| it.node != me.node && is_against_me);
+    let is_behind = record.excluded.zip(counter).map(|(it, own)| own < it.heard);
+    match (rival, is_behind) {
+        (Some(_), Some(true)) => Ok(Verdict::Outdated),
+        (Some(other), Some(false)) if version >= granted => {
+            Ok(Verdict::BothAlone { other, version })
+        }
+        (Some(other), None) if version >= granted => Err(ClusterError::WitnessNamesOther { other }),
+        (None, _) if version > granted => Ok(Verdict::Outdated),
+        _ => Err(unreadable(
+            "it is older than this node's claim, as if a share is not mounted".into(),
+        )),
+    }
+}
+
+fn unreadable(reason: String) -> ClusterError {
+    ClusterError::WitnessUnreadable { reason }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        cluster::{
+            data_dir::identity::Stage,
+            model::witness::{Excluded, Record, Seat},
+        },
+        config::Config,
+    };
+
+    #[test]
+    fn other_nodes_claim_is_judged_by_its_counter() {
+        let identity = Identity::new(&Config::default(), 7, 1, Stage::Member);
+        let (me, other) = (identity.member(), Member::new(2, 1));
+        let mut claim = Claim::new(&identity, 9, None);
+        claim.granted = Some(5);
+        let seat = Seat { member: other, token: 1 };
+        let against = |member, heard| Record::claimed(seat, 8, Some(Excluded { member, heard }));
+        let replacement = Member { incarnation: 2, ..me };
+
+        let (current, outdated) = (Ok(Verdict::Current), Ok(Verdict::Outdated));
+        let both = |version| Ok(Verdict::BothAlone { other, version });
+        let (older, unproven) = (Err("is older"), Err("now names node 2.1"));
+        // The outcomes are for the versions before, at and after the one that granted the claim.
+        for (record, counter, outcomes) in [
+            (claim.record(0), Some(3), [current; 3]),
+            (Record::seating(seat, None), None, [older, older, outdated]),
+            (against(me, 4), Some(3), [outdated; 3]),
+            (against(me, 3), Some(3), [older, both(5), both(6)]),
+            (against(me, 4), None, [older, unproven, unproven]),
+            (Record::claimed(seat, 8, None), Some(3), [older, unproven, unproven]),
+            (against(replacement, 1), Some(3), [older, older, outdated]),
+        ] {
+            for (version, expected) in (4..).zip(outcomes) {
+                match (judge(me, claim, counter, (version, record.clone())), expected) {
+                    (Ok(found), Ok(expected)) if found == expected => {}
+                    (Err(error), Err(text)) if error.to_string().contains(text) => {}
+                    both => panic!("version {version} of {record:?}: {both:?}"),
+                }
+            }
+        }
+    }
 }

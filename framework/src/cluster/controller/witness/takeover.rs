@@ -14,8 +14,9 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use super::{RETRY_INTERVAL, Situation, Task};
-use crate::cluster::{
-    data_dir::claim::Claim, model::witness::Record, planner::redundancy::can_write,
+use crate::{
+    cluster::{data_dir::claim::Claim, model::witness::Excluded, planner::redundancy::can_write},
+    support::locks::lock,
 };
 
 /// How long a claim is in the record before it is granted. It is part of `witness.takeover_ms`.
@@ -72,7 +73,10 @@ impl Task {
             // A node that cannot write leaves the claim to its peer.
             let may_claim =
                 (self.is_in_sync() || planted!(StaleTakesOver)) && can_write(&shared.about());
-            if !(is_read && may_claim && (is_due || is_stopping) && self.claim(is_stopping).await?)
+            if !(is_read
+                && may_claim
+                && (is_due || is_stopping)
+                && self.claim(peer, is_stopping).await?)
             {
                 return Ok(());
             }
@@ -87,13 +91,16 @@ impl Task {
 
     /// Claims the record, and returns whether that was granted. A peer that is stopping needs no
     /// notice, because its seat ends with its process.
-    async fn claim(&mut self, is_peer_stopping: bool) -> Result<bool, String> {
-        let new = || Claim::new(&self.shared.identity(), self.shared.env.entropy.next_u64());
+    async fn claim(&mut self, peer: Member, is_peer_stopping: bool) -> Result<bool, String> {
+        let counters = lock(&self.shared.copy_check.counters).as_ref().map(|it| it.of(peer));
+        let excluded = counters.map(|it| Excluded { member: peer, heard: it.heard });
+        let new =
+            || Claim::new(&self.shared.identity(), self.shared.env.entropy.next_u64(), excluded);
         let mut claim = self.claim.unwrap_or_else(new);
         // The next process needs the id if this one ends before it learns the outcome.
         self.save(Some(claim)).await?;
         // Reading the claim back is not enough, because a write that ends it may still arrive.
-        if !self.write(Record::claimed(self.seat, claim.id)).await {
+        if !self.write(claim.record(self.seat.token)).await {
             return Ok(false);
         }
         if !is_peer_stopping {

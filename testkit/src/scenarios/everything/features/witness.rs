@@ -42,10 +42,6 @@ impl WitnessStore for Access {
         }
     }
 
-    fn first_after(&self, cluster_id: u64, version: u64) -> WitnessFuture<Option<(u64, Vec<u8>)>> {
-        self.store.first_after(cluster_id, version)
-    }
-
     fn create(&self, cluster_id: u64, version: u64, contents: Vec<u8>) -> WitnessFuture<bool> {
         self.store.create(cluster_id, version, contents)
     }
@@ -139,7 +135,7 @@ impl Feature for Witness {
             mistake("old_copy_in_sync", true, put_back_seated(swarm, rng.clone())),
             mistake("witness_put_back", true, self.put_back(swarm, rng.clone())),
             mistake("disk_full_beside_witness", true, fill_disk(swarm, rng.clone())),
-            mistake("old_copy_alone", true, put_back_alone(swarm, rng.clone())),
+            mistake("old_copy_alone", true, self.put_back_alone(swarm, rng.clone())),
             mistake("separate_witnesses", true, self.separate(swarm, rng)),
         ]
     }
@@ -228,6 +224,28 @@ impl Witness {
         reunite(swarm).await
     }
 
+    /// Starts a node from a copy that was taken while it was alone, now that the other one is. At
+    /// times the witness has been emptied, so that it no longer shows how the first claim ended.
+    async fn put_back_alone(&self, swarm: &Swarm, mut rng: Rng) -> Checked {
+        let (world, copied, other) = pick(swarm, &mut rng).await?;
+        world.stop(other, Stop::Killed);
+        until_alone(&world).await?;
+        swarm.write(&[0], &mut rng).await?;
+        let copy = world.place(copied).sim().disk().fork(0);
+        reunite(swarm).await?;
+        world.stop(copied, Stop::Killed);
+        until_alone(&world).await?;
+        if rng.chance(0.5) {
+            self.bucket.objects().clear();
+            wait(TAKEOVER_MS).await;
+        }
+        world.partition(copied, None, OUTAGE.as_millis() as u64);
+        world.place(copied).put_back(&copy);
+        world.start(copied, false);
+        wait(TAKEOVER_MS).await;
+        world.supervised(reunite(swarm)).await
+    }
+
     /// Gives the second node another witness, and cuts the link.
     async fn separate(&self, swarm: &Swarm, mut rng: Rng) -> Checked {
         let (world, ..) = pick(swarm, &mut rng).await?;
@@ -274,23 +292,6 @@ async fn put_back_seated(swarm: &Swarm, mut rng: Rng) -> Checked {
     world.halt();
     world.place(copied).put_back(&current);
     reunite(swarm).await
-}
-
-/// Starts a node from a copy that was taken while it was alone, now that the other one is.
-async fn put_back_alone(swarm: &Swarm, mut rng: Rng) -> Checked {
-    let (world, copied, other) = pick(swarm, &mut rng).await?;
-    world.stop(other, Stop::Killed);
-    until_alone(&world).await?;
-    swarm.write(&[0], &mut rng).await?;
-    let copy = world.place(copied).sim().disk().fork(0);
-    reunite(swarm).await?;
-    world.stop(copied, Stop::Killed);
-    until_alone(&world).await?;
-    world.partition(copied, None, OUTAGE.as_millis() as u64);
-    world.place(copied).put_back(&copy);
-    world.start(copied, false);
-    wait(TAKEOVER_MS).await;
-    world.supervised(reunite(swarm)).await
 }
 
 /// Returns the primary once it is protected, with its nodes in random order.
