@@ -82,6 +82,16 @@ async fn damage_while_the_node_was_stopped_heals() {
     futures_util::future::join_all(prefixes.map(heal)).await;
 }
 
+#[tokio::test]
+async fn damage_to_an_unfinished_full_backup_heals() {
+    let site = Site::new();
+    let (node, backup) = start(&site).await;
+    site.link.lock().unwrap().truncates_full = true;
+    backup.create().await.unwrap();
+    assert!(!site.link.lock().unwrap().truncates_full);
+    assert_heals(&site, node, &backup).await;
+}
+
 #[cfg(feature = "planted")]
 #[tokio::test]
 async fn without_reading_back_a_broken_location_is_healthy() {

@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use crate::{prelude::*, privacy::master_key};
 
-fn location(site: &Site) -> Location {
+pub(crate) fn location(site: &Site) -> Location {
     let urls = (0..6).map(|n| format!("file://{}, ", site.path(format!("l{n}")).display()));
     let list = urls.collect::<String>() + "parity=2";
     Location::open(&list, site.keyring.clone(), Env::production()).unwrap()

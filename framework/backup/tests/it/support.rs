@@ -98,6 +98,8 @@ pub(crate) struct Link {
     pub(crate) manifests_left: Option<usize>,
     /// Whether a conditional write replaces an object.
     pub(crate) ignores_conditions: bool,
+    /// Whether the next data object of a full backup loses its last byte.
+    pub(crate) truncates_full: bool,
     /// If set, collects the writes of tiered events, which fail.
     pub(crate) held: Option<Vec<(String, Bytes)>>,
 }
@@ -123,7 +125,11 @@ impl Store for Remote {
         self.send(|| self.0.size(name))
     }
 
-    fn put<'a>(&'a self, name: &'a str, contents: Bytes) -> StoreFuture<'a, ()> {
+    fn put<'a>(&'a self, name: &'a str, mut contents: Bytes) -> StoreFuture<'a, ()> {
+        let is_full = name.starts_with("full/") && name.contains("/data-");
+        if is_full && std::mem::take(&mut self.1.lock().unwrap().truncates_full) {
+            contents.truncate(contents.len() - 1);
+        }
         self.1.lock().unwrap().puts.push(name.to_owned());
         if let Some(held) =
             self.1.lock().unwrap().held.as_mut().filter(|_| name.contains("/files/"))

@@ -11,6 +11,7 @@ mod rows;
 mod servers;
 mod settings;
 mod simulated;
+mod sites;
 mod splits;
 
 use duractor::prelude::*;

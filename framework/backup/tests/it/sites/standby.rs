@@ -358,3 +358,25 @@ mod slow {
         stop([a, b, c]).await;
     }
 }
+
+#[tokio::test]
+async fn a_standby_follows_redundant_backups_again_once_enough_locations_return() {
+    let (net, disks) = setup();
+    let backups = || crate::redundant::location(&disks);
+    let a = disks.node("a").await;
+    note::<KEPT>(&a, "k", "1").await;
+    duractor_backup::Backup::start(&a, backups(), &disks.settings).flush().await.unwrap();
+    a.shutdown().await;
+    for n in 0..3 {
+        fs::rename(disks.path(format!("l{n}")), disks.path(format!("unmounted{n}"))).unwrap();
+    }
+
+    let mut unlisted = settings("b", "a");
+    unlisted.peers.clear();
+    let (b, site) = net.start_with(disks.builder("b"), unlisted, Some(backups())).await;
+    has_problem(&site, "too few locations").await;
+    fs::rename(disks.path("unmounted0"), disks.path("l0")).unwrap();
+    until(&site, |status| status.problems.is_empty() && status.lag.is_some()).await;
+    assert_eq!(stale::<KEPT>(&b, "k").await, ["1"]);
+    stop([b]).await;
+}
