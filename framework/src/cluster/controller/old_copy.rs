@@ -51,9 +51,11 @@ pub(crate) async fn run(shared: Arc<ClusterContext>) {
     }
 }
 
-/// Returns a number that changes with every vote, entry and claim to the witness of this node.
+/// Returns a number that changes with every vote and entry of this node, and when it begins or
+/// ceases to run alone.
 fn progress(shared: &ClusterContext) -> u64 {
     let groups = shared.all_groups().into_iter();
+    // The highest bit, so that a new entry cannot cancel the change.
     let alone = u64::from(shared.identity().is_alone) << 63;
     groups.flat_map(|it| [it.term.0, it.last_index.unwrap_or(0)]).fold(alone, u64::wrapping_add)
 }

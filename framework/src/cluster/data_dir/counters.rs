@@ -83,14 +83,14 @@ impl PeerCounters {
         self.peers.get(&peer.to_u64()).copied().unwrap_or_default()
     }
 
-    /// Returns this node's counter for a peer, or `None` if it was lost with an unreadable file.
+    /// Returns this node's counter for a peer, or `None` if the file does not list that peer.
     pub(crate) fn own(&self, peer: Member) -> Option<u64> {
-        (!self.incomplete || self.peers.contains_key(&peer.to_u64())).then(|| self.of(peer).own)
+        self.peers.get(&peer.to_u64()).map(|it| it.own)
     }
 
     /// Records the counters that a peer has sent, and checks them against this node's.
     pub(crate) fn receive(&mut self, peer: Member, theirs: Counters) {
-        let own = self.own(peer).unwrap_or(theirs.heard);
+        let own = if self.incomplete { theirs.heard } else { 0 };
         let ours = self.peers.entry(peer.to_u64()).or_insert(Counters { own, heard: 0 });
         ours.heard = ours.heard.max(theirs.own);
         if theirs.heard > ours.own && !planted!(OldCopyAccepted) {

@@ -409,7 +409,7 @@ pub enum ClusterError {
         /// The cause of the failure.
         reason: String,
     },
-    /// The node was running alone, the other node has continued alone since, and nothing shows
+    /// The node was running alone, another node has continued without it since, and nothing shows
     /// whether that node has this one's writes.
     #[error(
         "this node was running alone, but its witness now names node {other}. If this data \

@@ -75,6 +75,12 @@ impl Record {
         self.claim.and(self.in_sync.first()).map(|seat| seat.member)
     }
 
+    /// Returns the members that have a seat, and then the one that is excluded.
+    pub(crate) fn members(&self) -> Vec<Member> {
+        let seated = self.in_sync.iter().map(|seat| seat.member);
+        seated.chain(self.excluded.map(|it| it.member)).collect()
+    }
+
     pub(crate) fn has_seat(&self, seat: Seat) -> bool {
         self.in_sync.contains(&seat)
     }

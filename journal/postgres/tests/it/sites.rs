@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use duractor::{BoxError, Node, config::SiteSection};
+use duractor::{BoxError, EntityId, Node, config::SiteSection};
 use duractor_backup::site::{Site, SiteLink};
 use duractor_postgres::simulated::SimulatedDatabase;
 use futures_util::future::BoxFuture;
@@ -51,7 +51,7 @@ async fn standby_follows_through_a_failover_only_if_a_node_saw_it() {
         let counter = node.entity::<Counter>("k").unwrap();
         counter.ask(Add(1)).with_generated_request_id().await.unwrap()
     };
-    let id = duractor::EntityId::new("counter", "k").unwrap();
+    let id = EntityId::new("counter", "k").unwrap();
     let copied = async || standby.journal().head(&id).await.ok().map(|head| head.last_seq.0);
     for total in 1..=2 {
         database.promote_standby();

@@ -69,9 +69,14 @@ fn judge(
         return Ok(Verdict::Current);
     }
     let granted = claim.granted.unwrap_or(0);
-    let is_against_me = record.excluded.is_none_or(|it| it.member == me);
-    let rival = record.holder().filter(|it| it.node != me.node && is_against_me);
-    let is_behind = record.excluded.zip(counter).map(|(it, own)| own < it.heard);
+    let (rival, is_behind) = match record.members()[..] {
+        // This member has been replaced, whether or not the others have its writes.
+        [one, other] if one != me && other != me => (Some(one), None),
+        _ => (
+            record.holder().filter(|it| *it != me),
+            record.excluded.zip(counter).map(|(it, own)| own < it.heard),
+        ),
+    };
     match (rival, is_behind) {
         (Some(_), Some(true)) => Ok(Verdict::Outdated),
         (Some(other), Some(false)) if version >= granted => {
@@ -108,6 +113,7 @@ mod tests {
         claim.granted = Some(5);
         let seat = Seat { member: other, token: 1 };
         let against = |member, heard| Record::claimed(seat, 8, Some(Excluded { member, heard }));
+        let beside = |member| Record::seating(Seat { member, token: 2 }, Some(seat));
         let replacement = Member { incarnation: 2, ..me };
 
         let (current, outdated) = (Ok(Verdict::Current), Ok(Verdict::Outdated));
@@ -116,12 +122,13 @@ mod tests {
         // The outcomes are for the versions before, at and after the one that granted the claim.
         for (record, counter, outcomes) in [
             (claim.record(0), Some(3), [current; 3]),
-            (Record::seating(seat, None), None, [older, older, outdated]),
+            (beside(me), None, [older, older, outdated]),
             (against(me, 4), Some(3), [outdated; 3]),
             (against(me, 3), Some(3), [older, both(5), both(6)]),
             (against(me, 4), None, [older, unproven, unproven]),
             (Record::claimed(seat, 8, None), Some(3), [older, unproven, unproven]),
-            (against(replacement, 1), Some(3), [older, older, outdated]),
+            (against(replacement, 4), Some(3), [older, unproven, unproven]),
+            (beside(replacement), None, [older, unproven, unproven]),
         ] {
             for (version, expected) in (4..).zip(outcomes) {
                 match (judge(me, claim, counter, (version, record.clone())), expected) {
