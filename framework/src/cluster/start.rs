@@ -210,10 +210,7 @@ impl ClusterComponents {
         if let Some(other) = claim.and_then(|it| it.rival) {
             return Err(ClusterError::Refused(RejectReason::BothAlone { other }));
         }
-        if let Some(mut claim) = claim.filter(|it| it.granted.is_some())
-            && let Some(store) = self.config.witness.store()
-        {
-            let mut check = Check::new(store, &identity, claim);
+        if let Some(mut check) = claim.and_then(|it| Check::new(self.config.witness.store()?, it)) {
             match check.verdict(&counters).await? {
                 Verdict::Current => {}
                 Verdict::Outdated => {
@@ -222,8 +219,7 @@ impl ClusterComponents {
                     return self.rejoin(&identity, cause.to_owned()).await;
                 }
                 Verdict::BothAlone { other, version } => {
-                    claim.rival = Some(other);
-                    if let Err(error) = self.stop_rival(check, claim, version).await {
+                    if let Err(error) = self.stop_rival(check, other, version).await {
                         tracing::error!(%other, error, "cannot tell the other node to stop");
                     }
                     return Err(ClusterError::Refused(RejectReason::BothAlone { other }));
@@ -245,7 +241,14 @@ impl ClusterComponents {
 
     /// Stops the other node through the witness. The rival is saved first, because this node would
     /// otherwise find its own claim there, and start.
-    async fn stop_rival(&self, mut check: Check, claim: Claim, version: u64) -> Result<(), String> {
+    async fn stop_rival(
+        &self,
+        mut check: Check,
+        other: Member,
+        version: u64,
+    ) -> Result<(), String> {
+        let mut claim = check.claim;
+        claim.rival = Some(other);
         let saved = self.blocking(move |disk, dir| {
             Claim::save(Some(claim), disk, dir).map_err(|error| file_error(dir, &error))
         });

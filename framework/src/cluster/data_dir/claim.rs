@@ -23,8 +23,8 @@ const FORMAT: u32 = 1;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Claim {
     format: u32,
-    cluster_id: u64,
-    member: Member,
+    pub(crate) cluster_id: u64,
+    pub(crate) member: Member,
     /// The random number that identifies the claim in the record.
     pub(crate) id: u64,
     /// The version of the record that granted the claim. `None` until that is known.

@@ -1,10 +1,11 @@
 //! The file `log/PEERS`, with the counters by which a node finds out that its directory is an old
 //! copy.
 //!
-//! A node has a counter for each peer. It raises the counter durably while its log changes, and then
-//! sends it to that peer, which remembers it. A peer can therefore know a higher counter than the
-//! node only if the node's directory has gone back in time. A counter is not raised while its peer is
-//! not linked, so an old copy cannot catch up with the evidence against it.
+//! A node has a counter for each peer. It raises the counter durably while its log changes, and when
+//! it begins or ceases to run alone. It then sends the counter to that peer, which remembers it. A
+//! peer can therefore know a higher counter than the node only if the node's directory has gone back
+//! in time. A counter is not raised while its peer is not linked, so an old copy cannot catch up with
+//! the evidence against it.
 //!
 //! The file has the format of the [identity](super::identity). It is in `log/`, because that can be
 //! a file system with its own snapshots.

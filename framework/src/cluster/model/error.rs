@@ -402,8 +402,9 @@ pub enum ClusterError {
     /// The node was running alone, and cannot check whether its data directory is an old copy.
     #[error(
         "this node was running alone, and cannot read its witness: {reason}; repair the witness. \
-         If its record is lost and the other node has not run alone since, stop that node, run \
-         `duractor force-new-cluster` here, and start the other with an empty directory"
+         If its record is lost, this data directory is not an old copy and the other node has not \
+         run alone since, stop that node, run `duractor force-new-cluster` here, and start the \
+         other with an empty directory"
     )]
     WitnessUnreadable {
         /// The cause of the failure.

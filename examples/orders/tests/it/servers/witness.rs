@@ -325,7 +325,8 @@ async fn node_that_returns_after_both_were_alone_keeps_its_directory_and_stops_t
         let mut pair = let_both_continue_alone(dir.path()).await;
         pair.cluster.processes[0].kill().await.unwrap();
         if is_repeated {
-            repeat_claim(dir.path()).await;
+            // A node does this if it gets no response to its first write.
+            add_version(dir.path(), |_| {}).await;
         }
         if !is_running {
             pair.cluster.processes[1].kill().await.unwrap();
@@ -343,13 +344,29 @@ async fn node_that_returns_after_both_were_alone_keeps_its_directory_and_stops_t
     }
 }
 
-/// Writes the newest claim again, as a node does if it gets no response to its first write.
-async fn repeat_claim(dir: &Path) {
+/// Node 2 and a replacement of node 1 write such records after a restart, or in an emptied witness.
+#[tokio::test]
+#[ignore = "slow; .ci/servers runs it"]
+async fn node_that_was_alone_keeps_its_directory_if_a_later_record_does_not_name_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut pair = let_both_continue_alone(dir.path()).await;
+    pair.cluster.processes[0].kill().await.unwrap();
+    add_version(dir.path(), |it| (it["claim"], it["excluded"]) = (Value::Null, Value::Null)).await;
+    assert_refuses_to_start(&mut pair, 0, "now names node 2.1").await;
+    add_version(dir.path(), |it| it["in_sync"] = json!([])).await;
+    assert_refuses_to_start(&mut pair, 0, "empty or older").await;
+    assert!(pair.cluster.dir.path().join("node1/log/WITNESS").exists());
+}
+
+/// Writes a changed copy of the newest record as the next version.
+async fn add_version(dir: &Path, change: impl FnOnce(&mut Value)) {
     let name = dir.read_dir().unwrap().next().unwrap().unwrap().file_name().into_string().unwrap();
     let cluster_id = u64::from_str_radix(name.trim_start_matches("witness-"), 16).unwrap();
     let witness = Witness::open(&format!("file://{}", dir.display()), &Env::production()).unwrap();
-    let (version, claim) = witness.newest(cluster_id).await.unwrap().unwrap();
-    assert!(witness.create(cluster_id, version + 1, claim).await.unwrap());
+    let (version, record) = witness.newest(cluster_id).await.unwrap().unwrap();
+    let mut record: Value = serde_json::from_slice(&record).unwrap();
+    change(&mut record);
+    assert!(witness.create(cluster_id, version + 1, record.to_string().into()).await.unwrap());
 }
 
 #[tokio::test]

@@ -11,7 +11,7 @@ use duractor_journal::Member;
 use super::client::{Client, Version};
 use crate::{
     cluster::{
-        data_dir::{claim::Claim, counters::PeerCounters, identity::Identity},
+        data_dir::{claim::Claim, counters::PeerCounters},
         model::error::ClusterError,
     },
     config::witness::WitnessStore,
@@ -31,13 +31,15 @@ pub(crate) enum Verdict {
 /// A node's access to its witness before it starts.
 pub(crate) struct Check {
     client: Client,
-    me: Member,
-    claim: Claim,
+    pub(crate) claim: Claim,
+    /// The version that granted the claim.
+    granted: u64,
 }
 
 impl Check {
-    pub(crate) fn new(store: Arc<dyn WitnessStore>, identity: &Identity, claim: Claim) -> Self {
-        Self { client: Client::new(store, identity.cluster_id), me: identity.member(), claim }
+    /// Returns `None` if the claim was not granted, so that there is nothing to check.
+    pub(crate) fn new(store: Arc<dyn WitnessStore>, claim: Claim) -> Option<Self> {
+        Some(Self { client: Client::new(store, claim.cluster_id), claim, granted: claim.granted? })
     }
 
     /// Reads the witness. Returns an error if it proves nothing.
@@ -47,7 +49,7 @@ impl Check {
     ) -> Result<Verdict, ClusterError> {
         let newest = self.client.read().await.map_err(unreadable)?;
         let counter = newest.1.holder().and_then(|holder| counters.own(holder));
-        judge(self.me, self.claim, counter, newest)
+        judge(self.claim, self.granted, counter, newest)
     }
 
     /// Writes this node's claim after the other's, which stops that node.
@@ -60,22 +62,22 @@ impl Check {
 /// Compares a claim with the newest version. `counter` is this node's counter for that version's
 /// holder, if it is known.
 fn judge(
-    me: Member,
     claim: Claim,
+    granted: u64,
     counter: Option<u64>,
     (version, record): Version,
 ) -> Result<Verdict, ClusterError> {
     if record.has_claim(claim.id) || planted!(OldClaimAccepted) {
         return Ok(Verdict::Current);
     }
-    let granted = claim.granted.unwrap_or(0);
-    let (rival, is_behind) = match record.members()[..] {
-        // This member has been replaced, whether or not the others have its writes.
-        [one, other] if one != me && other != me => (Some(one), None),
-        _ => (
-            record.holder().filter(|it| *it != me),
-            record.excluded.zip(counter).map(|(it, own)| own < it.heard),
-        ),
+    let (me, members) = (claim.member, record.members());
+    let is_named = members.contains(&me);
+    let (rival, is_behind) = if is_named {
+        let is_behind = record.excluded.zip(counter).map(|(it, own)| own < it.heard);
+        (record.holder().filter(|it| *it != me), is_behind)
+    } else {
+        // This member may have been replaced, whether or not the others have its writes.
+        (members.first().copied(), None)
     };
     match (rival, is_behind) {
         (Some(_), Some(true)) => Ok(Verdict::Outdated),
@@ -83,9 +85,9 @@ fn judge(
             Ok(Verdict::BothAlone { other, version })
         }
         (Some(other), None) if version >= granted => Err(ClusterError::WitnessNamesOther { other }),
-        (None, _) if version > granted => Ok(Verdict::Outdated),
+        (None, _) if is_named && version > granted => Ok(Verdict::Outdated),
         _ => Err(unreadable(
-            "it is older than this node's claim, as if a share is not mounted".into(),
+            "it is empty or older than this node's claim, as if a share is not mounted".into(),
         )),
     }
 }
@@ -99,26 +101,26 @@ mod tests {
     use super::*;
     use crate::{
         cluster::{
-            data_dir::identity::Stage,
+            data_dir::identity::{Identity, Stage},
             model::witness::{Excluded, Record, Seat},
         },
         config::Config,
     };
 
     #[test]
-    fn other_nodes_claim_is_judged_by_its_counter() {
+    fn directory_is_an_old_copy_only_if_the_record_proves_it() {
         let identity = Identity::new(&Config::default(), 7, 1, Stage::Member);
         let (me, other) = (identity.member(), Member::new(2, 1));
-        let mut claim = Claim::new(&identity, 9, None);
-        claim.granted = Some(5);
+        let claim = Claim::new(&identity, 9, None);
         let seat = Seat { member: other, token: 1 };
         let against = |member, heard| Record::claimed(seat, 8, Some(Excluded { member, heard }));
         let beside = |member| Record::seating(Seat { member, token: 2 }, Some(seat));
+        let only = |member| Record::seating(Seat { member, token: 2 }, None);
         let replacement = Member { incarnation: 2, ..me };
 
         let (current, outdated) = (Ok(Verdict::Current), Ok(Verdict::Outdated));
         let both = |version| Ok(Verdict::BothAlone { other, version });
-        let (older, unproven) = (Err("is older"), Err("now names node 2.1"));
+        let (older, unproven) = (Err("empty or older"), Err("now names node 2.1"));
         // The outcomes are for the versions before, at and after the one that granted the claim.
         for (record, counter, outcomes) in [
             (claim.record(0), Some(3), [current; 3]),
@@ -129,9 +131,13 @@ mod tests {
             (Record::claimed(seat, 8, None), Some(3), [older, unproven, unproven]),
             (against(replacement, 4), Some(3), [older, unproven, unproven]),
             (beside(replacement), None, [older, unproven, unproven]),
+            (only(me), None, [older, older, outdated]),
+            (only(other), None, [older, unproven, unproven]),
+            (Record::default(), None, [older; 3]),
+            (Claim::new(&identity, 10, None).record(0), None, [older, older, outdated]),
         ] {
             for (version, expected) in (4..).zip(outcomes) {
-                match (judge(me, claim, counter, (version, record.clone())), expected) {
+                match (judge(claim, 5, counter, (version, record.clone())), expected) {
                     (Ok(found), Ok(expected)) if found == expected => {}
                     (Err(error), Err(text)) if error.to_string().contains(text) => {}
                     both => panic!("version {version} of {record:?}: {both:?}"),
