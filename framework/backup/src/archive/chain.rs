@@ -244,7 +244,9 @@ impl<'a> Chain<'a> {
         if !context.retry(Activity::Archive, attempt).await {
             return Err(BackupError::unavailable("another writer has continued the backups"));
         }
-        if is_first && let Ok(is_replaced) = create().await {
+        // One repeated write also succeeds if the location has just been emptied.
+        let probe = async { Ok::<_, BackupError>(create().await? && create().await?) };
+        if is_first && let Ok(is_replaced) = probe.await {
             let reason = "it ignores conditional writes, so two writers could damage the backups";
             let unsafe_store = is_replaced.then(|| BackupError::unavailable(reason));
             context.note(Activity::Probe, unsafe_store.map_or(Ok(()), Err));

@@ -65,6 +65,17 @@ async fn store_without_conditional_writes_is_reported() {
 }
 
 #[tokio::test]
+async fn object_that_is_deleted_during_the_probe_does_not_make_the_store_unsafe() {
+    let site = Site::new();
+    site.link.lock().unwrap().loses_manifest = true;
+    let (node, backup) = start(&site).await;
+    assert!(!site.link.lock().unwrap().loses_manifest);
+    let problems = backup.status().await.unwrap().problems;
+    assert!(!problems.concat().contains("conditional writes"), "{problems:?}");
+    assert_heals(&site, node, &backup).await;
+}
+
+#[tokio::test]
 async fn damage_while_the_node_was_stopped_heals() {
     let heal = async |prefix| {
         let site = Site::new();

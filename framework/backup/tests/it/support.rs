@@ -98,6 +98,8 @@ pub(crate) struct Link {
     pub(crate) manifests_left: Option<usize>,
     /// Whether a conditional write replaces an object.
     pub(crate) ignores_conditions: bool,
+    /// Whether the next manifest that is created twice disappears between the two requests.
+    pub(crate) loses_manifest: bool,
     /// Whether the next data object of a full backup loses its last byte.
     pub(crate) truncates_full: bool,
     /// If set, collects the writes of tiered events, which fail.
@@ -146,7 +148,9 @@ impl Store for Remote {
             Some(left) => *left -= 1,
             None => {}
         }
-        if self.1.lock().unwrap().ignores_conditions {
+        let is_repeated = name.starts_with("manifests") && self.0.objects().contains_key(name);
+        let is_lost = is_repeated && std::mem::take(&mut self.1.lock().unwrap().loses_manifest);
+        if is_lost || self.1.lock().unwrap().ignores_conditions {
             self.0.objects().remove(name);
         }
         self.send(|| self.0.create(name, contents))
