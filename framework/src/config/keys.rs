@@ -199,6 +199,12 @@ pub const KEYS: &[Key] = &[
         "How long a node waits before it continues alone",
     ),
     key(
+        "witness.max_gap_ms",
+        "60000",
+        Number(10_000, 31_536_000_000),
+        "How long a node may be cut off and still take over",
+    ),
+    key(
         "log.segment_bytes",
         "67108864",
         Number(16 << 10, 1 << 30),

@@ -32,6 +32,9 @@ section_with_defaults! {
         pub url: String,
         /// How long the other node is unreachable before this one continues alone.
         pub takeover_ms: u64 = 1_000,
+        /// How long this node may be paused, or cut off from both the witness and the other node, and
+        /// still take over. It cannot detect a witness that was restored in that time.
+        pub max_gap_ms: u64 = 60_000,
         #[serde(skip)]
         pub(super) store: Registered<dyn WitnessStore>,
     }

@@ -118,5 +118,7 @@ duractor_journal::planted_bugs! {
         OldRecordAccepted,
         /// A shard stays paused although its lease has returned.
         PauseOutlastsLapse,
+        /// A node takes over however long it was cut off from the witness.
+        SeatNeverExpires,
     }
 }

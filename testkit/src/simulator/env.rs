@@ -110,6 +110,12 @@ impl SimEnv {
         self.clock.skew_ms.store(skew_ms, Ordering::Relaxed);
     }
 
+    /// Makes the node's clock report that the machine has just been suspended for this long.
+    #[cfg(feature = "tools")]
+    pub(crate) fn report_suspend(&self, ms: u64) {
+        self.clock.suspended_ms.fetch_add(ms, Ordering::Relaxed);
+    }
+
     /// Returns the node's wall-clock time without skew.
     #[must_use]
     pub fn time(&self) -> Timestamp {
@@ -226,6 +232,7 @@ struct SimClock {
     /// The initial offset from `SIM_START` plus all later jumps, in milliseconds.
     passed_ms: AtomicU64,
     skew_ms: AtomicI64,
+    suspended_ms: AtomicU64,
 }
 
 impl SimClock {
@@ -252,6 +259,10 @@ impl Clock for SimClock {
     fn now(&self) -> Timestamp {
         let skew_ms = self.skew_ms.load(Ordering::Relaxed);
         Timestamp(self.time().0.saturating_add_signed(skew_ms))
+    }
+
+    fn suspended(&self) -> Duration {
+        Duration::from_millis(self.suspended_ms.load(Ordering::Relaxed))
     }
 }
 

@@ -96,6 +96,12 @@ mod slow {
 
     #[test]
     #[ignore = "slow; .ci/full runs it"]
+    fn node_that_was_away_does_not_trust_a_restored_witness() {
+        run_plan_of("seat-never-expires");
+    }
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
     fn old_copy_of_a_sole_voter_rejoins_without_stopping_the_other() {
         run_plan_of("old-claim-accepted");
     }

@@ -119,6 +119,18 @@ fn node_with_a_full_disk_steps_aside_and_returns() {
 }
 
 #[test]
+fn seat_does_not_expire_while_the_node_reads_the_witness() {
+    let sim = with_witness(2).config("witness.max_gap_ms", "10s");
+    passes(sim.config("witness.takeover_ms", "15s"), 1, async |world: World| {
+        until_protected(&world).await;
+        world.kill(1);
+        world.advance(secs(15)).await;
+        until_reported(&world, 2, "have only one copy").await;
+        world.restart(1);
+    });
+}
+
+#[test]
 fn node_that_starts_by_itself_says_why_it_waits() {
     passes(with_witness(2), 1, async |world: World| {
         until_protected(&world).await;

@@ -63,6 +63,8 @@ bugs! {
         MirrorsNeedBoth = "mirrors-need-both", plants backup::MirrorsNeedBoth;
         /// A shard stays paused although its lease has returned.
         PauseOutlastsLapse = "pause-outlasts-lapse", plants node_defect::PauseOutlastsLapse;
+        /// A node takes over however long it was cut off from the witness.
+        SeatNeverExpires = "seat-never-expires", plants node_defect::SeatNeverExpires;
     }
     const ALL: &[Self];
 }
@@ -93,6 +95,7 @@ impl Defect {
             Self::UnownedIgnored => (&[Name::Tier, Name::Restores, Erasure], "snapshots_removed"),
             Self::MirrorsNeedBoth => (&[Name::Tier], "mirror_lost"),
             Self::OldRecordAccepted => (&[Name::Witness], "witness_put_back"),
+            Self::SeatNeverExpires => (&[Name::Witness], "witness_restored_unseen"),
             Self::InheritedEventsMissed => (&[Postgres, Name::Splits, Backups], "location_emptied"),
             Self::StaleTakesOver => (&[Name::Witness], "stale_node_started"),
             Self::PauseOutlastsLapse => (&[Name::Witness, Name::Actors], "snapshots_removed"),

@@ -137,6 +137,10 @@ impl Pair {
         self.get(at, "/api/v1/cluster/status").await.unwrap_or_default()
     }
 
+    async fn is_alone(&self, at: usize) -> bool {
+        self.status(at).await["witness"]["single_copy"] == true
+    }
+
     /// Counts the writes that begin from now on, until the counts meet a condition.
     async fn step(&self, what: &str, holds: impl Fn(Counts) -> bool) -> Counts {
         {
@@ -273,25 +277,51 @@ async fn one_node_continues_with_a_witness_in_a_directory() {
     drill(&[("DURACTOR_WITNESS_URL", &url)], set_reachable).await;
 }
 
-/// Pauses each node while the other takes over, and makes the witness forget the first takeover.
-/// Node 1 stays paused.
-async fn let_both_continue_alone(witness: &Path) -> Pair {
+/// Pauses node 2 while node 1 takes over, then pauses node 1, and makes the witness forget that.
+async fn hide_takeover(witness: &Path, max_gap: &str) -> Pair {
     let url = format!("file://{}", witness.display());
-    let mut pair = Pair::start(&[("DURACTOR_WITNESS_URL", &url)]).await;
+    let mut pair =
+        Pair::start(&[("DURACTOR_WITNESS_URL", &url), ("DURACTOR_WITNESS_MAX_GAP_MS", max_gap)])
+            .await;
     pair.writers.shutdown().await;
     let record = witness.read_dir().unwrap().next().unwrap().unwrap().path();
     let versions = || Vec::from_iter(record.read_dir().unwrap().map(|it| it.unwrap().path()));
     let earlier = versions();
-    let is_alone = async |at| pair.status(at).await["witness"]["single_copy"] == true;
     pair.cluster.signal(1, "-STOP").await;
-    until("node 1 is alone", async || is_alone(0).await).await;
+    until("node 1 is alone", async || pair.is_alone(0).await).await;
     pair.cluster.signal(0, "-STOP").await;
     for version in versions().iter().filter(|it| !earlier.contains(it)) {
         fs::remove_file(version).unwrap();
     }
-    pair.cluster.signal(1, "-CONT").await;
-    until("node 2 is alone", async || is_alone(1).await).await;
     pair
+}
+
+/// Lets node 2 take over as well. Node 1 stays paused.
+async fn let_both_continue_alone(witness: &Path) -> Pair {
+    let pair = hide_takeover(witness, "1h").await;
+    pair.cluster.signal(1, "-CONT").await;
+    until("node 2 is alone", async || pair.is_alone(1).await).await;
+    pair
+}
+
+#[tokio::test]
+#[ignore = "slow; .ci/servers runs it"]
+async fn node_that_was_paused_for_too_long_waits_for_the_other() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut pair = hide_takeover(dir.path(), "10s").await;
+    // The length of the pause is the fault.
+    sleep(Duration::from_secs(10)).await;
+    pair.cluster.signal(1, "-CONT").await;
+    let says_why = async || {
+        assert!(!pair.is_alone(1).await);
+        pair.status(1).await["problems"].to_string().contains("witness.max_gap_ms")
+    };
+    until("node 2 says why it waits", says_why).await;
+    pair.cluster.signal(0, "-CONT").await;
+    let is_protected = async || pair.status(1).await["witness"]["protected"] == true;
+    until("node 2 has a new seat", is_protected).await;
+    pair.fail(Some(0)).await;
+    pair.check_orders(1).await;
 }
 
 const BOTH_ALONE: &str = "have both continued alone";

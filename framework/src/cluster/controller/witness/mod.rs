@@ -21,6 +21,7 @@ mod client;
 pub(crate) mod start;
 mod status;
 mod takeover;
+mod watch;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -30,7 +31,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::{
     client::{Client, Version},
-    takeover::Watch,
+    watch::Watch,
 };
 use super::context::{ClusterContext, TICK};
 use crate::{
@@ -65,6 +66,7 @@ pub(crate) async fn run(
     let mut task = Task {
         client: Client::new(store, shared.identity().cluster_id),
         seat: Seat { member: shared.me, token: shared.env.entropy.next_u64() },
+        watch: Watch::new(age(&shared), Duration::from_millis(shared.config.witness.max_gap_ms)),
         shared,
         claim,
         known: Version::default(),
@@ -76,7 +78,7 @@ pub(crate) async fn run(
         is_caught_up: false,
         reached_at: Instant::now(),
         unseated_since: None,
-        watch: Watch::new(),
+        is_expired: false,
     };
     while task.shared.removal().is_none() && task.shared.log_failure().is_none() {
         task.step().await;
@@ -108,6 +110,13 @@ struct Task {
     /// Since when this process has been waiting for its seat.
     unseated_since: Option<Instant>,
     watch: Watch,
+    /// Whether this process has given up a seat, and has not been granted the next one.
+    is_expired: bool,
+}
+
+/// Returns the time on a clock that also runs while the machine is suspended.
+fn age(shared: &ClusterContext) -> Duration {
+    shared.started.elapsed() + shared.env.clock.suspended()
 }
 
 /// What this node's groups say about its peer.
@@ -183,10 +192,16 @@ impl Task {
         // An earlier release or an interrupted takeover leaves the claim without this mark.
         let done = done.and(self.mark_alone().await);
         let situation = Situation::of(&self.shared);
-        if !matches!(situation, Situation::Lost(..)) && !self.is_alone() {
+        let is_lost = matches!(situation, Situation::Lost(..));
+        if !is_lost && !self.is_alone() {
             self.reached_at = Instant::now();
-            self.watch.peer_reached();
+            self.watch.peer_reached(age(&self.shared));
         }
+        // A peer with a full disk is lost, but still says that it has not taken over.
+        if self.shared.peer_standing().map_or(!is_lost, |(_, it)| !it.is_alone) {
+            self.renew_seat();
+        }
+        let done = done.and(self.drop_expired_claim().await);
         self.report(&situation, done.err());
     }
 
@@ -198,7 +213,8 @@ impl Task {
     fn is_in_sync(&self) -> bool {
         let record = &self.known.1;
         let has_claim = self.claim.is_some_and(|claim| record.has_claim(claim.id));
-        self.is_alone() || (!self.is_rolled_back() && (has_claim || record.has_seat(self.seat)))
+        let is_trusted = !self.is_rolled_back() && !self.is_expired;
+        self.is_alone() || (is_trusted && (has_claim || record.has_seat(self.seat)))
     }
 
     fn is_rolled_back(&self) -> bool {
@@ -268,7 +284,9 @@ impl Task {
         let read = self.client.read().await;
         self.read_at = Some(Instant::now());
         let Some(version) = self.note(read) else { return false };
-        self.watch.record_read(has_failed);
+        self.watch.record_read(age(&self.shared), has_failed);
+        self.renew_seat();
+        self.is_expired &= !version.1.has_seat(self.seat);
         if version.0 <= self.known.0 && version != self.known && !planted!(OldRecordAccepted) {
             tracing::error!(seen = self.known.0, found = version.0, "the witness has gone back");
             self.floor = self.floor.max(self.known.0.saturating_add(1));

@@ -10,6 +10,10 @@ use crate::{cluster::model::witness::WitnessStatus, support::locks::lock};
 /// How long two nodes may take to seat each other before that is reported.
 const SEATING_GRACE: Duration = Duration::from_secs(10);
 
+pub(super) const EXPIRED: &str = "this node cannot continue alone until both nodes have met again, \
+    because it was paused, or cut off from the witness and the other node, for longer than \
+    witness.max_gap_ms";
+
 impl Task {
     /// Returns whether a claim would succeed, as far as this node knows.
     pub(super) fn can_take_over(&self) -> bool {
@@ -63,6 +67,10 @@ impl Task {
             (Situation::Lost(..), Some(holder)) => format!(
                 "this node is not in sync, because node {holder} has continued alone; start that \
                  node, or repair the link to it"
+            ),
+            (Situation::Lost(peer, _), None) if self.is_expired => format!(
+                "{EXPIRED}; start node {peer}, or repair the link to it; if that node is lost for \
+                 good, force a new cluster, which loses any writes that it acknowledged alone"
             ),
             (Situation::Lost(peer, _), None) if self.is_reachable && !self.is_in_sync() => format!(
                 "this node cannot continue alone, because node {peer} has not recorded it as in \

@@ -1,19 +1,17 @@
 //! How a node claims the record and excludes its peer.
 //!
 //! The witness may be put back to a state in which both nodes have a seat. A node that has read the
-//! other's claim refuses that state, and two waits cover a node that has not:
-//!
-//! - A node reads the record continuously once it has lost its peer, and a claim is granted only
-//!   after it has been in the record for long enough to be read.
-//! - After a gap in those reads, a node waits until a peer that is alone has restored its claim.
+//! other's claim refuses that state. A node therefore reads the record continuously once it has lost
+//! its peer, and a claim is granted only after it has been in the record for long enough to be read.
+//! The [watch](super::watch) tracks the gaps in those reads.
 
 use std::time::Duration;
 
 use duractor_journal::Member;
 use futures_util::future::join_all;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
-use super::{RETRY_INTERVAL, Situation, Task};
+use super::{RETRY_INTERVAL, Situation, Task, age, status::EXPIRED};
 use crate::{
     cluster::{data_dir::claim::Claim, model::witness::Excluded, planner::redundancy::can_write},
     support::locks::lock,
@@ -21,41 +19,24 @@ use crate::{
 
 /// How long a claim is in the record before it is granted. It is part of `witness.takeover_ms`.
 const NOTICE: Duration = Duration::from_millis(500);
-/// The time between two reads that counts as a gap.
-const GAP: Duration = Duration::from_secs(1);
-/// How long a node that is alone may need to notice an older record and to replace it.
-const REPAIR: Duration = Duration::from_secs(2);
-
-/// Tracks the times in which this node could have missed a claim.
-pub(super) struct Watch {
-    /// When the node last read the record or reached its peer.
-    informed_at: Instant,
-    /// What counts as a gap. It doubles with each one, so that a slow witness still grants a claim.
-    gap: Duration,
-    claims_from: Instant,
-}
-
-impl Watch {
-    pub(super) fn new() -> Self {
-        Self { informed_at: Instant::now(), gap: GAP, claims_from: Instant::now() }
-    }
-
-    pub(super) fn record_read(&mut self, follows_failure: bool) {
-        if self.informed_at.elapsed() > self.gap || (follows_failure && self.gap == GAP) {
-            self.claims_from = Instant::now() + REPAIR;
-            self.gap *= 2;
-        }
-        self.informed_at = Instant::now();
-    }
-
-    /// Also notices a gap, because a process that was paused finds its old link at first.
-    pub(super) fn peer_reached(&mut self) {
-        self.record_read(false);
-        self.gap = GAP;
-    }
-}
 
 impl Task {
+    /// Records news from the witness or the peer. After too long without any, this node gives up its
+    /// seat and needs a new one from its peer, as it does after a restart.
+    pub(super) fn renew_seat(&mut self) {
+        if self.watch.renew(age(&self.shared)) || self.is_alone() || planted!(SeatNeverExpires) {
+            return;
+        }
+        tracing::warn!("{EXPIRED}");
+        self.seat.token = self.shared.env.entropy.next_u64();
+        self.is_expired = true;
+    }
+
+    /// Removes a claim that was not granted in time, because the next process would resume it.
+    pub(super) async fn drop_expired_claim(&mut self) -> Result<(), String> {
+        if self.is_expired && self.claim.is_some() { self.save(None).await } else { Ok(()) }
+    }
+
     /// Continues without the peer, once it has been away for long enough.
     pub(super) async fn lost(&mut self, peer: Member) -> Result<(), String> {
         let shared = self.shared.clone();
@@ -68,8 +49,8 @@ impl Task {
         } else {
             let interval = if self.is_in_sync() { Duration::ZERO } else { RETRY_INTERVAL };
             let is_read = self.refresh(interval).await;
-            let is_due = self.reached_at.elapsed() + NOTICE >= delay
-                && self.watch.claims_from <= Instant::now();
+            let is_due =
+                self.reached_at.elapsed() + NOTICE >= delay && self.watch.has_waited(age(&shared));
             // A node that cannot write leaves the claim to its peer.
             let may_claim =
                 (self.is_in_sync() || planted!(StaleTakesOver)) && can_write(&shared.about());
@@ -110,6 +91,10 @@ impl Task {
             if !is_kept || !matches!(Situation::of(&self.shared), Situation::Lost(..)) {
                 return Ok(false);
             }
+        }
+        self.renew_seat();
+        if self.is_expired {
+            return Ok(false);
         }
         claim.granted = Some(self.known.0);
         self.save(Some(claim)).await?;

@@ -5,7 +5,7 @@
 
 use duractor::{
     cluster::{Cluster, status::WitnessStatus},
-    config::witness::{WitnessFuture, WitnessStore},
+    config::witness::{WitnessFuture, WitnessSection, WitnessStore},
 };
 
 use super::super::prelude::*;
@@ -134,6 +134,7 @@ impl Feature for Witness {
             mistake("stale_node_started", true, self.start_stale(swarm, rng.clone())),
             mistake("old_copy_in_sync", true, put_back_seated(swarm, rng.clone())),
             mistake("witness_put_back", true, self.put_back(swarm, rng.clone())),
+            mistake("witness_restored_unseen", true, self.restore_unseen(swarm, rng.clone())),
             mistake("disk_full_beside_witness", true, fill_disk(swarm, rng.clone())),
             mistake("old_copy_alone", true, self.put_back_alone(swarm, rng.clone())),
             mistake("separate_witnesses", true, self.separate(swarm, rng)),
@@ -221,6 +222,28 @@ impl Witness {
         until_alone(&world).await?;
         wait(rng.below(2 * TAKEOVER_MS)).await;
         swarm.write(&DIARIES, &mut rng).await?;
+        reunite(swarm).await
+    }
+
+    /// Cuts off or suspends a node for longer than its seat lasts. Meanwhile the other takes over and
+    /// fails, and the witness goes back to when both had a seat.
+    async fn restore_unseen(&self, swarm: &Swarm, mut rng: Rng) -> Checked {
+        let (world, stale, other) = pick(swarm, &mut rng).await?;
+        let earlier = self.bucket.objects().clone();
+        *self.cut_off.lock() = Some(stale);
+        world.partition(stale, None, OUTAGE.as_millis() as u64);
+        until_alone(&world).await?;
+        swarm.write(&DIARIES, &mut rng).await?;
+        world.stop(other, Stop::Crashed);
+        let gap_ms = WitnessSection::default().max_gap_ms;
+        match rng.chance(0.5) {
+            true => wait(gap_ms).await,
+            false => world.place(stale).sim().report_suspend(gap_ms),
+        }
+        let current = std::mem::replace(&mut *self.bucket.objects(), earlier);
+        *self.cut_off.lock() = None;
+        expect_no_writes(&world, "on a node that has missed a takeover").await?;
+        *self.bucket.objects() = current;
         reunite(swarm).await
     }
 
