@@ -344,6 +344,8 @@ async fn resume(
     }
     if is_new || is_unmarked {
         reach(shared, cursor, shard, reset_mark()).await?;
+        // The last error may ask for a reset, and the first batch that would clear it can be slow.
+        shared.observed.readers.update(&plan.reader, shard, |report| report.error = None);
     }
     match resume {
         Resume::After(at) => {

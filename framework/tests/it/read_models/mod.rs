@@ -34,6 +34,8 @@ struct Tables {
     misreports: Option<i64>,
     /// Whether activations wait.
     holds_activation: bool,
+    /// Whether batches wait.
+    holds_batches: bool,
 }
 
 /// An exactly-once sink in memory.
@@ -81,6 +83,9 @@ impl Sink<Moved> for Model {
     }
 
     async fn apply(&self, batch: Batch<Moved>, worker: &Worker) -> Result<(), SinkError> {
+        while self.tables().holds_batches {
+            sleep(secs(1)).await;
+        }
         let (mut tables, version) = (self.tables(), worker.version());
         if tables.down.contains(&version) {
             return Err(SinkError::unavailable("the database is down"));

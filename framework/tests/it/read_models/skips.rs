@@ -126,6 +126,19 @@ async fn read_model_from_before_a_rollback_is_refused_until_it_is_reset() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn slow_rebuild_does_not_ask_for_another_reset() {
+    let model = Model::default();
+    let node = rolled_back(&model, 20, false).await;
+    model.tables().holds_batches = true;
+    node.projections().reset(NAME).await.unwrap();
+    sleep(LONG).await;
+    assert!(model.of("a").is_empty());
+    assert_eq!(status(&node, 1).await.workers[0].error, None);
+    model.tables().holds_batches = false;
+    finish(node).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn planted_bug_skips_the_events_after_a_rollback() {
     plant_defect(Some(Defect::SinkHistoryUnchecked));
     let model = Model::default();
