@@ -108,7 +108,8 @@ enum Command {
     /// Make a stopped node the only member, after most nodes were permanently lost
     ///
     /// Data that only the lost nodes had is lost. They must be stopped, and must never start with
-    /// their old disks again. Copy the directory first, and run this as the node's user.
+    /// their old disks again. Copy the directory first, and run this as the node's user. Check
+    /// your backups too, because they can have later writes than this node.
     ForceNewCluster {
         /// The node's data directory
         dir: PathBuf,

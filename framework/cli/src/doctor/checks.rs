@@ -114,6 +114,10 @@ fn reachability(status: &Status, measured: &PerNode<NodeDiagnostics>) -> Vec<Fin
         let is_drained = status.nodes.iter().any(|it| it.node == *node && it.drain.is_some());
         let remedy = match is_running {
             true => "it is running, so check firewalls, DNS and its net.advertise from those nodes",
+            // A removal needs a quorum.
+            false if status.shards.iter().any(|it| it.leader.is_none()) => {
+                "start it, or check its log, net.advertise and firewall"
+            }
             false => {
                 "start it, or check its log, net.advertise and firewall; if it is permanently \
                  lost, run `duractor remove`"

@@ -78,6 +78,12 @@ fn broken_link_is_told_from_stopped_node() {
     let changes = [two, silent, cut, ("/nodes/1/peers/1/up", json!(false))];
     assert_finds(&changes, expected, "start it");
     assert_finds(&changes[..2], (Check::Reachability, Warning, Some(3)), "timed out");
+
+    let advises_removal = |leader: Value| {
+        let changes = [&changes[..], &[("/status/shards/0/leader", leader)]].concat();
+        findings(&changes).iter().any(|it| it.remedy.contains("duractor remove"))
+    };
+    assert!(advises_removal(json!(1)) && !advises_removal(Value::Null));
 }
 
 #[test]

@@ -2,17 +2,26 @@
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
+use duractor_journal::Member;
 use tokio::time::Instant;
 
-use super::{Situation, Task};
+use super::{Situation, Task, age};
 use crate::{cluster::model::witness::WitnessStatus, support::locks::lock};
 
 /// How long two nodes may take to seat each other before that is reported.
 const SEATING_GRACE: Duration = Duration::from_secs(10);
 
-pub(super) const EXPIRED: &str = "this node cannot continue alone until both nodes have met again, \
-    because it was paused, or cut off from the witness and the other node, for longer than \
-    witness.max_gap_ms";
+pub(super) const EXPIRED: &str = "this node was paused, or cut off from the witness and the other \
+    node, for longer than witness.max_gap_ms, so it cannot continue alone until both nodes reach \
+    each other and the witness";
+
+/// Returns the advice for a node that waits for its peer.
+fn remedy(peer: Member) -> String {
+    format!(
+        "start node {peer}, or repair the link to it; if it is permanently lost, restore a backup \
+         or force a new cluster; only a backup can have the writes that node {peer} acknowledged alone"
+    )
+}
 
 impl Task {
     /// Returns whether a claim would succeed, as far as this node knows.
@@ -55,6 +64,7 @@ impl Task {
         let since = self.unseated_since.unwrap_or_else(Instant::now);
         self.unseated_since = (is_waiting && self.is_reachable).then_some(since);
         let holder = self.known.1.holder().filter(|holder| *holder != self.shared.me);
+        let is_overdue = !self.is_alone() && self.watch.is_overdue(age(&self.shared));
         Some(match (situation, holder) {
             (Situation::Larger, _) => {
                 "the cluster has more than two nodes; remove witness.url".to_owned()
@@ -65,16 +75,16 @@ impl Task {
                     .to_owned()
             }
             (Situation::Lost(..), Some(holder)) => format!(
-                "this node is not in sync, because node {holder} has continued alone; start that \
-                 node, or repair the link to it"
+                "this node is not in sync, because node {holder} has continued alone; {}",
+                remedy(holder)
             ),
-            (Situation::Lost(peer, _), None) if self.is_expired => format!(
-                "{EXPIRED}; start node {peer}, or repair the link to it; if that node is lost for \
-                 good, force a new cluster, which loses any writes that it acknowledged alone"
-            ),
+            (Situation::Lost(peer, _), None) if self.is_expired || is_overdue => {
+                format!("{EXPIRED}; {}", remedy(*peer))
+            }
             (Situation::Lost(peer, _), None) if self.is_reachable && !self.is_in_sync() => format!(
                 "this node cannot continue alone, because node {peer} has not recorded it as in \
-                 sync since it started; start that node, or repair the link to it"
+                 sync since it started; {}",
+                remedy(*peer)
             ),
             (Situation::Together(peer), _) if since.elapsed() >= SEATING_GRACE => format!(
                 "node {peer} has not recorded this node as in sync; check that witness.url names \

@@ -48,8 +48,15 @@ impl Watch {
         self.claims_from <= now
     }
 
-    /// Ends the current gap, and returns whether a seat outlasts it.
+    /// Returns whether the current gap is longer than a seat lasts.
+    pub(super) fn is_overdue(&self, now: Duration) -> bool {
+        now > self.renewed_at + self.max_gap
+    }
+
+    /// Ends the current gap, and returns whether a seat has outlasted it.
     pub(super) fn renew(&mut self, now: Duration) -> bool {
-        now <= std::mem::replace(&mut self.renewed_at, now) + self.max_gap
+        let is_kept = !self.is_overdue(now);
+        self.renewed_at = now;
+        is_kept
     }
 }

@@ -240,6 +240,11 @@ impl Witness {
             true => wait(gap_ms).await,
             false => world.place(stale).sim().report_suspend(gap_ms),
         }
+        let says_why = async || match problems(&world) {
+            all if all.contains("witness.max_gap_ms") => Ok(()),
+            all => Err(all),
+        };
+        world.eventually("a node to report its expired seat", says_why).await?;
         let current = std::mem::replace(&mut *self.bucket.objects(), earlier);
         *self.cut_off.lock() = None;
         expect_no_writes(&world, "on a node that has missed a takeover").await?;
