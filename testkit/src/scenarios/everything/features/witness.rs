@@ -249,6 +249,27 @@ impl Witness {
         *self.cut_off.lock() = None;
         expect_no_writes(&world, "on a node that has missed a takeover").await?;
         *self.bucket.objects() = current;
+        reunite(swarm).await?;
+        self.suspend_during_claim(swarm, rng).await
+    }
+
+    /// Suspends a node between the write of its claim and the grant. It cannot tell whether the write
+    /// arrived before or after a restore, so neither it nor its next process may use that claim.
+    async fn suspend_during_claim(&self, swarm: &Swarm, mut rng: Rng) -> Checked {
+        let (world, late, other) = pick(swarm, &mut rng).await?;
+        let versions = self.bucket.objects().len();
+        world.stop(other, Stop::Killed);
+        let has_claimed = async || {
+            (self.bucket.objects().len() > versions).then_some(()).ok_or("no new version".into())
+        };
+        world.eventually("a claim", has_claimed).await?;
+        world.place(late).sim().report_suspend(2 * WitnessSection::default().max_gap_ms);
+        expect_no_writes(&world, "with an expired claim").await?;
+        if rng.chance(0.5) {
+            world.stop(late, Stop::Killed);
+            world.start(late, false);
+            expect_no_writes(&world, "with an expired claim, after a restart").await?;
+        }
         reunite(swarm).await
     }
 
