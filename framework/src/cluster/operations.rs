@@ -9,7 +9,7 @@ use duractor_journal::{NodeId, ShardId, Transport, transport::ProtocolVersion, w
 use tokio::time::Instant;
 
 use super::{
-    controller::execute::transfer_all,
+    controller::{execute::transfer_all, witness},
     handle::Cluster,
     model::{
         error::{ClusterError, RejectReason},
@@ -112,7 +112,7 @@ impl Cluster {
     ///
     /// Returns when that is done or `within` has elapsed. If singletons were asked to finish,
     /// `within` starts once they have. The node receives no further leaderships until it is
-    /// restarted.
+    /// restarted, and does not take over through a witness.
     ///
     /// Shutting down a [`Node`](crate::Node) calls this automatically, unless
     /// `cluster.hand_over_ms` is 0.
@@ -124,6 +124,7 @@ impl Cluster {
     fn step_down_boxed(&self, within: Duration) -> Boxed<'_, ()> {
         Boxed::new(async move {
             self.shared.stopping.store(true, Ordering::Relaxed);
+            witness::resign(&self.shared);
             transfer_all(&self.shared, within).await;
         })
     }

@@ -87,6 +87,10 @@ impl Config {
                 );
             }
         }
+        if (1..2_000).contains(&self.witness.max_gap_ms) {
+            let what = "a node needs at least 2000 milliseconds to read the witness again";
+            reject("witness.max_gap_ms", self.witness.max_gap_ms.to_string(), what.into());
+        }
         let witness_conflicts = [
             (!self.journal.url.is_empty(), "with journal.url, the database decides who continues"),
             (self.cluster.replication < 2, "a witness needs cluster.replication of 2 or more"),

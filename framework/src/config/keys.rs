@@ -196,13 +196,13 @@ pub const KEYS: &[Key] = &[
         "witness.takeover_ms",
         "1000",
         Number(0, 3_600_000),
-        "How long a node waits before it continues alone",
+        "How long a node waits before it begins a takeover",
     ),
     key(
         "witness.max_gap_ms",
-        "60000",
-        Number(10_000, 31_536_000_000),
-        "How long a node may be cut off and still take over",
+        "10000",
+        Number(0, 3_600_000),
+        "Longest witness outage that a takeover survives; also delays takeovers",
     ),
     key(
         "log.segment_bytes",

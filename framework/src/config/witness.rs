@@ -30,11 +30,14 @@ section_with_defaults! {
     WitnessSection {
         /// Where the record is stored. If this is empty, the cluster has no witness.
         pub url: String,
-        /// How long the other node is unreachable before this one continues alone.
+        /// How long the other node is unreachable before this one begins to take over.
         pub takeover_ms: u64 = 1_000,
-        /// How long this node may be paused, or cut off from both the witness and the other node, and
-        /// still take over. It cannot detect a witness that was restored in that time.
-        pub max_gap_ms: u64 = 60_000,
+        /// How long this node may go without reading the witness, and still take over. A takeover
+        /// after a failure waits a little longer than this, which makes it safe to restore the witness.
+        ///
+        /// The minimum is 2,000. With 0, there is no limit and no wait, and **a witness that goes back
+        /// to an earlier state can let both nodes continue alone.**
+        pub max_gap_ms: u64 = 10_000,
         #[serde(skip)]
         pub(super) store: Registered<dyn WitnessStore>,
     }

@@ -5,6 +5,7 @@ pub(crate) mod counted;
 pub(crate) mod coverage;
 pub(crate) mod hangup;
 pub(crate) mod hash;
+pub(crate) mod lease_clock;
 pub(crate) mod listing;
 pub(crate) mod load_shedder;
 pub(crate) mod locks;

@@ -41,7 +41,8 @@ async fn until_protected(world: &World) {
 
 #[test]
 fn planned_restarts_need_no_takeover_delay_and_return_while_rebalancing_is_paused() {
-    passes(with_witness(2).config("witness.takeover_ms", "1h"), 1, async |world: World| {
+    let sim = with_witness(2).config("witness.max_gap_ms", "1h");
+    passes(sim.config("witness.takeover_ms", "1h"), 1, async |world: World| {
         until_protected(&world).await;
         world.cluster(1).unwrap().rebalance_pause("a test").await.unwrap();
         let mut rounds = 1..;
@@ -119,14 +120,47 @@ fn node_with_a_full_disk_steps_aside_and_returns() {
 }
 
 #[test]
-fn seat_does_not_expire_while_the_node_reads_the_witness() {
-    let sim = with_witness(2).config("witness.max_gap_ms", "10s");
-    passes(sim.config("witness.takeover_ms", "15s"), 1, async |world: World| {
+fn takeover_outwaits_the_seat_of_a_process_that_has_not_resigned() {
+    passes(with_witness(2), 1, async |world: World| {
+        until_protected(&world).await;
+        world.shut_down(1).await;
+        world.restart(1);
         until_protected(&world).await;
         world.kill(1);
-        world.advance(secs(15)).await;
-        until_reported(&world, 2, "have only one copy").await;
+        until_reported(&world, 2, "taking over from node 1.1, which takes 11 s").await;
+        world.advance(secs(10)).await;
+        assert!(!problems(&world, 2).contains("have only one copy"));
+        world.advance(secs(3)).await;
+        assert!(problems(&world, 2).contains("have only one copy"));
         world.restart(1);
+    });
+}
+
+#[test]
+fn takeover_is_abandoned_if_the_link_returns() {
+    passes(with_witness(2).config("witness.max_gap_ms", "1h"), 3, async |world: World| {
+        until_protected(&world).await;
+        world.partition(&[1], &[2]);
+        let has_claim = async || (1..=2).any(|it| problems(&world, it).contains("is taking over"));
+        world.until("a node claims", TIMEOUT, has_claim).await;
+        world.heal();
+        until_protected(&world).await;
+        count(&world, 1).await;
+    });
+}
+
+#[test]
+fn node_that_has_stepped_down_does_not_take_over() {
+    passes(with_witness(2), 1, async |world: World| {
+        until_protected(&world).await;
+        world.cluster(1).unwrap().step_down(secs(5)).await;
+        world.kill(2);
+        world.advance(secs(20)).await;
+        assert!(problems(&world, 1).contains("has stepped down"), "{}", problems(&world, 1));
+        world.kill(1);
+        world.restart(1);
+        world.restart(2);
+        until_protected(&world).await;
     });
 }
 
@@ -183,6 +217,8 @@ async fn unusable_settings_are_rejected() {
         let error = loader().set(key, value).load().unwrap_err().to_string();
         assert!(error.contains("witness.url") && error.contains(key), "{error}");
     }
+    let error = loader().set("witness.max_gap_ms", "10").load().unwrap_err().to_string();
+    assert!(error.contains("witness.max_gap_ms") && error.contains("at least 2000"), "{error}");
     let error = Witness::open("file:///a, file:///b", &Env::production()).err().unwrap();
     assert!(error.to_string().contains("a single location"), "{error}");
 

@@ -98,6 +98,8 @@ pub(crate) struct Witness {
     pub(crate) status: Mutex<Option<WitnessStatus>>,
     /// The latest request for a seat, with its session and whether the peer has seen that seat.
     pub(crate) asked: Mutex<Option<(Seat, u64, bool)>>,
+    /// The seat that the other node has promised not to use.
+    pub(crate) resigned: Mutex<Option<Seat>>,
     /// What the other node has said about itself, with the session.
     pub(crate) standing: Mutex<Option<(Member, u64, Standing)>>,
     /// Whether stopping the other node would stop writes only because this one lacks its seat.

@@ -185,7 +185,11 @@ impl RequestHandler {
             Message::Standing(standing) if known => {
                 *lock(&shared.witness.standing) = Some((from, session, standing));
             }
-            Message::InSync { .. } | Message::Standing(_) => {}
+            Message::Resigned if known => {
+                let seat = shared.seat_of(from).map(|(seat, _)| seat);
+                *lock(&shared.witness.resigned) = seat;
+            }
+            Message::InSync { .. } | Message::Standing(_) | Message::Resigned => {}
             // `Members` is only for clients.
             Message::Report(_) | Message::Overview(_) | Message::Members { .. } => {}
         }

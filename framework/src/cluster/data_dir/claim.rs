@@ -27,7 +27,7 @@ pub(crate) struct Claim {
     pub(crate) member: Member,
     /// The random number that identifies the claim in the record.
     pub(crate) id: u64,
-    /// The version of the record that granted the claim. `None` until that is known.
+    /// The version of the record that granted the claim. A claim that has none ends with its process.
     pub(crate) granted: Option<u64>,
     /// The other node, if it is known to have continued alone too.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -29,6 +29,9 @@ pub(crate) struct Standing {
     pub(crate) is_in_sync: bool,
     /// Whether its disk is full or stalls.
     pub(crate) is_unfit: bool,
+    /// Its `witness.max_gap_ms`.
+    #[serde(default)]
+    pub(crate) max_gap_ms: u64,
 }
 
 /// The member that a claim excludes.

@@ -110,6 +110,9 @@ pub(crate) enum Message {
     },
     /// Sent periodically between two nodes with a witness. Requires protocol version 7.
     Standing(Standing),
+    /// The sender is stopping, and its process will not claim the witness's record. Requires
+    /// protocol version 7.
+    Resigned,
 }
 
 /// A node's report on itself and on the groups that it leads.
@@ -736,9 +739,15 @@ mod tests {
     #[test]
     fn standing_matches_golden_bytes() {
         let golden =
-            b"\x01{\"type\":\"standing\",\"is_alone\":true,\"is_in_sync\":true,\"is_unfit\":false}";
-        let message =
-            Message::Standing(Standing { is_alone: true, is_in_sync: true, is_unfit: false });
+            b"\x01{\"type\":\"standing\",\"is_alone\":true,\"is_in_sync\":true,\"is_unfit\":false,\
+              \"max_gap_ms\":9}";
+        let message = Message::Standing(Standing {
+            is_alone: true,
+            is_in_sync: true,
+            is_unfit: false,
+            max_gap_ms: 9,
+        });
+        assert_eq!(decode(b"\x01{\"type\":\"resigned\"}"), Ok(Message::Resigned));
         assert_eq!(encode(&message), golden[..]);
         assert_eq!(decode(golden), Ok(message));
     }

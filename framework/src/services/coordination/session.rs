@@ -36,7 +36,7 @@ use super::{
 use crate::{
     entity::{context::Kinds, error::AskError, event_sourced::EventSourced},
     runtime::{entity_ref::EntityRef, node_context::NodeContext},
-    support::{locks::lock, task::until},
+    support::{lease_clock, locks::lock, task::until},
 };
 
 /// The time limit for one attempt to renew a lease or release a ticket.
@@ -171,10 +171,9 @@ impl Inner {
         self.lock().sides.values_mut().any(|side| side.is_used(now))
     }
 
-    /// Returns the time on the lease clock. Unlike the monotonic clock, it keeps running while the
-    /// machine is suspended, as the clock of the shard's owner does.
+    /// Returns the time on the [lease clock](lease_clock).
     pub(super) fn now(&self) -> Instant {
-        Instant::now() + self.clock.suspended()
+        lease_clock::now(&*self.clock)
     }
 
     /// Returns the time that remains until an instant on the lease clock.

@@ -211,6 +211,12 @@ impl Pair {
         }
     }
 
+    async fn until_expired(&self, at: usize) {
+        let says_why =
+            async || self.status(at).await["problems"].to_string().contains("witness.max_gap_ms");
+        until("a node reports its expired seat", says_why).await;
+    }
+
     /// Checks that one node has every acknowledged order.
     async fn check_orders(&self, at: usize) {
         let orders = self.load.lock().unwrap().orders.clone();
@@ -240,11 +246,13 @@ async fn drill(variables: &[(&str, &str)], set_reachable: impl AsyncFn(bool)) {
                 pair.step("both nodes serve without the witness", serve).await;
             }
             pair.fail(victim).await;
-            if !has_witness {
+            if has_witness {
+                assert_ne!(Some(pair.expect_one_alone().await), victim);
+            } else {
                 pair.expect_no_writes().await;
+                pair.until_expired(usize::from(victim == Some(0))).await;
                 set_reachable(true).await;
             }
-            assert_ne!(Some(pair.expect_one_alone().await), victim);
             pair.repair(victim).await;
         }
     }
@@ -296,9 +304,9 @@ async fn hide_takeover(witness: &Path, max_gap: &str) -> Pair {
     pair
 }
 
-/// Lets node 2 take over as well. Node 1 stays paused.
+/// Lets node 2 take over as well, with a seat that never expires. Node 1 stays paused.
 async fn let_both_continue_alone(witness: &Path) -> Pair {
-    let pair = hide_takeover(witness, "1h").await;
+    let pair = hide_takeover(witness, "0").await;
     pair.cluster.signal(1, "-CONT").await;
     until("node 2 is alone", async || pair.is_alone(1).await).await;
     pair
@@ -306,17 +314,17 @@ async fn let_both_continue_alone(witness: &Path) -> Pair {
 
 #[tokio::test]
 #[ignore = "slow; .ci/servers runs it"]
-async fn node_that_was_paused_for_too_long_waits_for_the_other() {
+async fn node_that_was_paused_during_a_takeover_does_not_trust_a_restored_witness() {
     let dir = tempfile::tempdir().unwrap();
     let mut pair = hide_takeover(dir.path(), "10s").await;
-    // The length of the pause is the fault.
-    sleep(Duration::from_secs(10)).await;
     pair.cluster.signal(1, "-CONT").await;
-    let says_why = async || {
-        assert!(!pair.is_alone(1).await);
-        pair.status(1).await["problems"].to_string().contains("witness.max_gap_ms")
-    };
-    until("node 2 says why it waits", says_why).await;
+    pair.writers.spawn(write(pair.cluster.service[1], (1, WRITERS), pair.load.clone()));
+    let after_takeover = Instant::now() + Duration::from_secs(20);
+    let is_over =
+        |it: Counts| it.failed[1] + it.acknowledged[1] > 0 && Instant::now() > after_takeover;
+    let counts = pair.step("writes fail for longer than a takeover needs", is_over).await;
+    assert_eq!(counts.acknowledged, [0, 0]);
+    pair.until_expired(1).await;
     pair.cluster.signal(0, "-CONT").await;
     let is_protected = async || pair.status(1).await["witness"]["protected"] == true;
     until("node 2 has a new seat", is_protected).await;

@@ -26,6 +26,8 @@ pub(super) struct Client {
     reading: Option<(Reading, Instant)>,
     /// How long the next read is resumed. This doubles with each one that is given up.
     patience: Duration,
+    /// Whether the last call of [`read`](Self::read) waited for the request of an earlier call.
+    pub(super) has_resumed: bool,
 }
 
 fn timed_out() -> String {
@@ -34,7 +36,7 @@ fn timed_out() -> String {
 
 impl Client {
     pub(super) fn new(store: Arc<dyn WitnessStore>, cluster_id: u64) -> Self {
-        Self { store, cluster_id, reading: None, patience: TIMEOUT }
+        Self { store, cluster_id, reading: None, patience: TIMEOUT, has_resumed: false }
     }
 
     /// Reads the newest version. It may be outdated on return, in which case a write fails.
@@ -42,6 +44,7 @@ impl Client {
         if self.reading.take_if(|(_, until)| *until <= Instant::now()).is_some() {
             self.patience *= 2;
         }
+        self.has_resumed = self.reading.is_some();
         let start = || (self.store.newest(self.cluster_id), Instant::now() + self.patience);
         let (reading, _) = self.reading.get_or_insert_with(start);
         let read = timeout(TIMEOUT, reading).await.map_err(|_| timed_out())?;

@@ -18,10 +18,10 @@
 //! process has seen grants nothing, and is replaced by a newer one.
 
 mod client;
+mod lease;
 pub(crate) mod start;
 mod status;
 mod takeover;
-mod watch;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -31,7 +31,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::{
     client::{Client, Version},
-    watch::Watch,
+    lease::Lease,
 };
 use super::context::{ClusterContext, TICK};
 use crate::{
@@ -46,12 +46,11 @@ use crate::{
         protocol::wire::Message,
     },
     config::witness::WitnessStore,
+    support::lease_clock,
 };
 
 /// The interval between reads of the record while the node is alone or waits for a change.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// The interval otherwise. These reads only keep the status current.
-const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval between two checks that the witness accepts conditional writes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(60);
 /// The time limit for one attempt to confirm that this node has caught up.
@@ -63,10 +62,11 @@ pub(crate) async fn run(
     store: Arc<dyn WitnessStore>,
     claim: Option<Claim>,
 ) {
+    let max_gap = Duration::from_millis(shared.config.witness.max_gap_ms);
     let mut task = Task {
         client: Client::new(store, shared.identity().cluster_id),
         seat: Seat { member: shared.me, token: shared.env.entropy.next_u64() },
-        watch: Watch::new(age(&shared), Duration::from_millis(shared.config.witness.max_gap_ms)),
+        lease: Lease::new(max_gap, lease_clock::now(&*shared.env.clock)),
         shared,
         claim,
         known: Version::default(),
@@ -78,11 +78,27 @@ pub(crate) async fn run(
         is_caught_up: false,
         reached_at: Instant::now(),
         unseated_since: None,
-        is_expired: false,
+        is_replacing_seat: false,
+        peer_max_gap: Duration::ZERO,
+        grant_at: None,
     };
     while task.shared.removal().is_none() && task.shared.log_failure().is_none() {
         task.step().await;
         sleep(TICK).await;
+    }
+}
+
+/// Lets the other node take over without notice. This node must already be marked as stopping.
+pub(crate) fn resign(shared: &ClusterContext) {
+    if shared.config.witness.store().is_some() {
+        tell_peer(shared, &Message::Resigned);
+    }
+}
+
+fn tell_peer(shared: &ClusterContext, message: &Message) {
+    let peers = shared.gate.peers().into_iter();
+    for peer in peers.filter(|peer| shared.gate.version(*peer) >= ProtocolVersion::V7) {
+        shared.calls.tell(peer, message);
     }
 }
 
@@ -92,6 +108,8 @@ struct Task {
     seat: Seat,
     /// The claim in the data directory.
     claim: Option<Claim>,
+    /// When that claim can be granted, if this process has written it to the record.
+    grant_at: Option<Instant>,
     /// The version that this process has read or written last.
     known: Version,
     /// The number that a version needs to count, after the witness has gone back.
@@ -109,14 +127,11 @@ struct Task {
     reached_at: Instant,
     /// Since when this process has been waiting for its seat.
     unseated_since: Option<Instant>,
-    watch: Watch,
-    /// Whether this process has given up a seat, and has not been granted the next one.
-    is_expired: bool,
-}
-
-/// Returns the time on a clock that also runs while the machine is suspended.
-fn age(shared: &ClusterContext) -> Duration {
-    shared.started.elapsed() + shared.env.clock.suspended()
+    lease: Lease,
+    /// Whether this process lacks a seat only because the last one has expired.
+    is_replacing_seat: bool,
+    /// How long the peer's seat lasts. Zero if it never expires.
+    peer_max_gap: Duration,
 }
 
 /// What this node's groups say about its peer.
@@ -182,7 +197,7 @@ impl Task {
             Situation::Lost(peer, shards) if !shards.is_empty() => self.lost(*peer).await,
             _ => {
                 let is_urgent = self.is_rolled_back() || (self.is_alone() && !is_larger);
-                let interval = if is_urgent { RETRY_INTERVAL } else { IDLE_INTERVAL };
+                let interval = if is_urgent { RETRY_INTERVAL } else { self.lease.idle_interval() };
                 if self.refresh(interval).await && self.is_alone() {
                     self.move_on().await;
                 }
@@ -192,16 +207,9 @@ impl Task {
         // An earlier release or an interrupted takeover leaves the claim without this mark.
         let done = done.and(self.mark_alone().await);
         let situation = Situation::of(&self.shared);
-        let is_lost = matches!(situation, Situation::Lost(..));
-        if !is_lost && !self.is_alone() {
+        if !matches!(situation, Situation::Lost(..)) && !self.is_alone() {
             self.reached_at = Instant::now();
-            self.watch.peer_reached(age(&self.shared));
         }
-        // A peer with a full disk is lost, but still says that it has not taken over.
-        if self.shared.peer_standing().map_or(!is_lost, |(_, it)| !it.is_alone) {
-            self.renew_seat();
-        }
-        let done = done.and(self.drop_expired_claim().await);
         self.report(&situation, done.err());
     }
 
@@ -211,10 +219,23 @@ impl Task {
 
     /// Returns whether this node may claim the record.
     fn is_in_sync(&self) -> bool {
-        let record = &self.known.1;
-        let has_claim = self.claim.is_some_and(|claim| record.has_claim(claim.id));
-        let is_trusted = !self.is_rolled_back() && !self.is_expired;
-        self.is_alone() || (is_trusted && (has_claim || record.has_seat(self.seat)))
+        self.is_alone() || self.is_seated()
+    }
+
+    fn is_seated(&self) -> bool {
+        self.known.1.has_seat(self.seat)
+            && !self.is_rolled_back()
+            && !self.lease.is_over(self.now())
+    }
+
+    /// Returns whether this node would have a seat if that had not expired.
+    fn is_expired(&self) -> bool {
+        let is_over = self.known.1.has_seat(self.seat) && self.lease.is_over(self.now());
+        !self.is_alone() && (is_over || self.is_replacing_seat)
+    }
+
+    fn now(&self) -> Instant {
+        lease_clock::now(&*self.shared.env.clock)
     }
 
     fn is_rolled_back(&self) -> bool {
@@ -224,12 +245,13 @@ impl Task {
     fn tell_standing(&self) {
         let shared = &self.shared;
         let is_unfit = !can_write(&shared.about());
-        let standing =
-            Standing { is_alone: self.is_alone(), is_in_sync: self.is_in_sync(), is_unfit };
-        let peers = shared.gate.peers().into_iter();
-        for peer in peers.filter(|peer| shared.gate.version(*peer) >= ProtocolVersion::V7) {
-            shared.calls.tell(peer, &Message::Standing(standing));
-        }
+        let standing = Standing {
+            is_alone: self.is_alone(),
+            is_in_sync: self.is_in_sync(),
+            is_unfit,
+            max_gap_ms: shared.config.witness.max_gap_ms,
+        };
+        tell_peer(shared, &Message::Standing(standing));
     }
 
     /// Returns the other node if both have been granted a claim.
@@ -274,25 +296,31 @@ impl Task {
         result.ok()
     }
 
-    /// Reads the record if the last attempt is this old. Returns whether it has been read.
+    /// Reads the record if the last attempt is this old. Returns whether this call has both sent a
+    /// request and received its response.
     async fn refresh(&mut self, interval: Duration) -> bool {
         let interval = if self.is_reachable { interval } else { RETRY_INTERVAL };
         if self.read_at.is_some_and(|at| at.elapsed() < interval) {
             return false;
         }
-        let has_failed = !self.is_reachable && self.read_at.is_some();
+        let asked_at = self.now();
         let read = self.client.read().await;
         self.read_at = Some(Instant::now());
         let Some(version) = self.note(read) else { return false };
-        self.watch.record_read(age(&self.shared), has_failed);
-        self.renew_seat();
-        self.is_expired &= !version.1.has_seat(self.seat);
+        let is_fresh = !self.client.has_resumed;
+        if is_fresh && !self.lease.renew(asked_at, self.now()) && !self.is_alone() {
+            // The peer must grant a new seat, as it does after a restart.
+            self.is_replacing_seat |= self.known.1.has_seat(self.seat);
+            self.seat.token = self.shared.env.entropy.next_u64();
+        }
         if version.0 <= self.known.0 && version != self.known && !planted!(OldRecordAccepted) {
             tracing::error!(seen = self.known.0, found = version.0, "the witness has gone back");
             self.floor = self.floor.max(self.known.0.saturating_add(1));
         }
         self.known = version;
-        true
+        let is_excluded = self.known.1.holder().is_some_and(|it| it != self.shared.me);
+        self.is_replacing_seat &= !is_excluded && !self.known.1.has_seat(self.seat);
+        is_fresh
     }
 
     /// Writes the successor of the known version. Returns whether it was certainly this write that
@@ -338,7 +366,7 @@ impl Task {
         let saved = shared.env.offload(move || Claim::save(claim, &*disk, &dir)).await;
         let saved = saved.unwrap_or_else(|| Err(std::io::ErrorKind::Interrupted.into()));
         saved.map_err(|error| format!("cannot change the file log/WITNESS: {error}"))?;
-        self.claim = claim;
+        (self.claim, self.grant_at) = (claim, None);
         Ok(())
     }
 
@@ -349,6 +377,15 @@ impl Task {
             let barriers = (0..shared.groups.shards()).map(|it| shared.groups.barrier(ShardId(it)));
             let passed = timeout(BARRIER_TIMEOUT, try_join_all(barriers)).await;
             self.is_caught_up = matches!(passed, Ok(Ok(_)));
+        }
+        // A claim must outlast the peer's seat, so its length is needed before either is seated.
+        match shared.peer_standing().filter(|(from, _)| *from == peer) {
+            Some((_, it)) => self.peer_max_gap = Duration::from_millis(it.max_gap_ms),
+            None if shared.gate.version(peer) == ProtocolVersion::V6 => {}
+            None => {
+                self.refresh(self.lease.idle_interval()).await;
+                return Ok(());
+            }
         }
         // A record that seats a node with a claim would make its directory look like an old copy.
         if self.is_caught_up && !self.is_alone() && shared.gate.version(peer) >= ProtocolVersion::V6
@@ -363,8 +400,8 @@ impl Task {
             && !self.is_rolled_back()
             && can_write(&shared.about())
             && theirs.is_none_or(|it| is_granted(record, it) && is_granted(record, self.seat));
-        let is_read = self.refresh(if is_settled { IDLE_INTERVAL } else { RETRY_INTERVAL }).await;
-        let is_usable = is_read && self.probe().await;
+        let interval = if is_settled { self.lease.idle_interval() } else { RETRY_INTERVAL };
+        let is_usable = self.refresh(interval).await && self.probe().await;
         let Some(theirs) = theirs.filter(|_| is_usable) else { return Ok(()) };
         // This node's groups can be outdated if another node holds a claim.
         let is_other =

@@ -5,29 +5,24 @@ use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 use duractor_journal::Member;
 use tokio::time::Instant;
 
-use super::{Situation, Task, age};
+use super::{Situation, Task};
 use crate::{cluster::model::witness::WitnessStatus, support::locks::lock};
 
 /// How long two nodes may take to seat each other before that is reported.
 const SEATING_GRACE: Duration = Duration::from_secs(10);
 
-pub(super) const EXPIRED: &str = "this node was paused, or cut off from the witness and the other \
-    node, for longer than witness.max_gap_ms, so it cannot continue alone until both nodes reach \
-    each other and the witness";
-
 /// Returns the advice for a node that waits for its peer.
 fn remedy(peer: Member) -> String {
     format!(
         "start node {peer}, or repair the link to it; if it is permanently lost, restore a backup \
-         or force a new cluster; only a backup can have the writes that node {peer} acknowledged alone"
+         if that has later writes than this node, and otherwise force a new cluster"
     )
 }
 
 impl Task {
     /// Returns whether a claim would succeed, as far as this node knows.
     pub(super) fn can_take_over(&self) -> bool {
-        let is_usable = self.is_reachable && self.probed_at.is_some() && !self.is_rolled_back();
-        is_usable && self.known.1.has_seat(self.seat)
+        self.is_reachable && self.probed_at.is_some() && self.is_seated() && !self.has_resigned()
     }
 
     pub(super) fn report(&mut self, situation: &Situation, failure: Option<String>) {
@@ -51,9 +46,11 @@ impl Task {
             && !protected
             && !self.is_alone()
             && shared.started.elapsed() < SEATING_GRACE;
-        let is_behind = shared.peer_standing().is_some_and(|(_, peer)| {
-            is_pair && (peer.is_alone || (peer.is_in_sync && !self.is_in_sync()))
-        });
+        // An outage of the witness does not take a node out of service.
+        let lacks_seat = !self.is_in_sync() && !self.is_expired();
+        let is_behind = shared
+            .peer_standing()
+            .is_some_and(|(_, peer)| is_pair && (peer.is_alone || (peer.is_in_sync && lacks_seat)));
         let awaits_seat = (is_pair && self.is_starting) || is_behind;
         shared.witness.awaits_seat.store(awaits_seat, Relaxed);
     }
@@ -64,7 +61,6 @@ impl Task {
         let since = self.unseated_since.unwrap_or_else(Instant::now);
         self.unseated_since = (is_waiting && self.is_reachable).then_some(since);
         let holder = self.known.1.holder().filter(|holder| *holder != self.shared.me);
-        let is_overdue = !self.is_alone() && self.watch.is_overdue(age(&self.shared));
         Some(match (situation, holder) {
             (Situation::Larger, _) => {
                 "the cluster has more than two nodes; remove witness.url".to_owned()
@@ -78,8 +74,19 @@ impl Task {
                 "this node is not in sync, because node {holder} has continued alone; {}",
                 remedy(holder)
             ),
-            (Situation::Lost(peer, _), None) if self.is_expired || is_overdue => {
-                format!("{EXPIRED}; {}", remedy(*peer))
+            (Situation::Lost(peer, _), None) if self.is_expired() => format!(
+                "this node cannot continue alone, because it has not read the witness for longer \
+                 than witness.max_gap_ms and may have missed a takeover; {}",
+                remedy(*peer)
+            ),
+            (Situation::Lost(peer, _), None) if self.has_resigned() && !self.is_alone() => {
+                format!("this node has stepped down, so it does not take over from node {peer}")
+            }
+            (Situation::Lost(peer, _), None) if self.grant_at.is_some() && self.is_in_sync() => {
+                format!(
+                    "this node is taking over from node {peer}, which takes {:.0} s",
+                    self.lease.notice(self.peer_max_gap).as_secs_f64()
+                )
             }
             (Situation::Lost(peer, _), None) if self.is_reachable && !self.is_in_sync() => format!(
                 "this node cannot continue alone, because node {peer} has not recorded it as in \

@@ -13,7 +13,10 @@ use duractor_journal::{EntityId, env::Clock};
 use tokio::time::Instant;
 
 use super::{CacheOptions, CacheStats};
-use crate::{services::store::totals::Stores, support::locks::lock};
+use crate::{
+    services::store::totals::Stores,
+    support::{lease_clock, locks::lock},
+};
 
 /// A key's value with its version, or `None` if it has no value.
 pub(crate) type Cached = Option<Arc<dyn Any + Send + Sync>>;
@@ -79,7 +82,7 @@ impl Table {
 
     /// Returns a monotonic time that also advances while the machine is suspended.
     pub(super) fn now(&self) -> Duration {
-        self.start.elapsed() + self.clock.suspended()
+        lease_clock::now(&*self.clock) - self.start
     }
 
     pub(crate) fn stats(&self) -> CacheStats {

@@ -12,8 +12,10 @@ use super::super::prelude::*;
 use crate::scenarios::deployment::NodeFault;
 
 const SECOND: NodeId = NodeId(2);
-/// Several times as long as a takeover needs.
-const TAKEOVER_MS: u64 = 4_000;
+/// Several times as long as a takeover needs, apart from the wait for the other node's seat to expire.
+const CLAIM_MS: u64 = 4_000;
+/// Longer than any takeover, including that wait.
+const TAKEOVER_MS: u64 = 12_000 + CLAIM_MS;
 /// An outage that lasts until it is ended.
 const OUTAGE: Duration = Duration::from_secs(3_600);
 const DIARIES: [usize; 4] = [0, 1, 2, 3];
@@ -25,17 +27,25 @@ pub(crate) struct Witness {
     stray: Lock<Option<Arc<Bucket>>>,
     /// The node that cannot read the witness.
     cut_off: Arc<Lock<Option<NodeId>>>,
+    /// The node whose next read is never answered.
+    unanswered: Arc<Lock<Option<NodeId>>>,
+    /// The `witness.max_gap_ms` of each node.
+    max_gaps_ms: [u64; 2],
 }
 
 /// A node's access to the witness.
 struct Access {
     store: duractor_backup::witness::Witness,
     node: NodeId,
+    unanswered: Arc<Lock<Option<NodeId>>>,
     cut_off: Arc<Lock<Option<NodeId>>>,
 }
 
 impl WitnessStore for Access {
     fn newest(&self, cluster_id: u64) -> WitnessFuture<Option<(u64, Vec<u8>)>> {
+        if self.unanswered.lock().take_if(|it| *it == self.node).is_some() {
+            return Box::pin(std::future::pending());
+        }
         match *self.cut_off.lock() == Some(self.node) {
             true => Box::pin(async { Err("the network is unreachable".into()) }),
             false => self.store.newest(cluster_id),
@@ -49,7 +59,18 @@ impl WitnessStore for Access {
 
 impl Witness {
     pub(crate) fn new(run: &Arc<Run>, rng: &mut Rng) -> Self {
-        Self { bucket: Bucket::new(run, rng), stray: Lock::default(), cut_off: Arc::default() }
+        let (bucket, default) = (Bucket::new(run, rng), WitnessSection::default().max_gap_ms);
+        let gaps = [[2_000, 2_000], [2_000, default], [0, 0]];
+        // Seats that never expire give up the guarantee that some mistakes check.
+        let choices = gaps.len() - usize::from(run.plan.first_mistake.is_some());
+        let max_gaps_ms = gaps[rng.index(choices)];
+        let (stray, cut_off, unanswered) = Default::default();
+        Self { bucket, stray, cut_off, unanswered, max_gaps_ms }
+    }
+
+    /// Returns how long a claim waits for its grant.
+    fn notice_ms(&self) -> u64 {
+        self.max_gaps_ms[1] * 10 / 9
     }
 }
 
@@ -61,12 +82,18 @@ impl Feature for Witness {
     }
 
     fn configure(&self, world: &World, process: &Process, config: &mut Config, _: &Env) {
+        config.witness.max_gap_ms = self.max_gaps_ms[usize::from(process.node == SECOND)];
         let stray = self.stray.lock().clone().filter(|_| process.node == SECOND);
         let bucket = stray.unwrap_or_else(|| self.bucket.clone());
         if let Some(process) = world.process_of(process.boot) {
             let (node, cut_off) = (process.node, self.cut_off.clone());
             let store = duractor_backup::witness::Witness::new(bucket.store(process));
-            config.witness.set_store(Access { store, node, cut_off });
+            config.witness.set_store(Access {
+                store,
+                node,
+                cut_off,
+                unanswered: self.unanswered.clone(),
+            });
         }
     }
 
@@ -105,10 +132,12 @@ impl Feature for Witness {
     fn operate<'a>(&'a self, swarm: &'a Swarm, mut rng: Rng) -> Step<'a> {
         Box::pin(async move {
             // A takeover and the return from it take longer than most loads.
-            swarm.extend_faults(TAKEOVER_MS);
+            // With the default notice, the outages end while the claim waits.
+            let notice_ms = self.notice_ms().min(2_500);
+            swarm.extend_faults(CLAIM_MS + notice_ms);
             while swarm.has_faults() {
                 let world = swarm.any_world(&mut rng);
-                let away_ms = 800 + rng.below(1_200);
+                let away_ms = notice_ms + 800 + rng.below(1_200);
                 for (away_ms, pause_ms) in
                     [(away_ms, away_ms + 800), (downtime_ms(&mut rng), 3_000)]
                 {
@@ -130,11 +159,12 @@ impl Feature for Witness {
     }
 
     fn mistakes<'a>(&'a self, swarm: &'a Swarm, rng: Rng) -> Vec<Mistake<'a>> {
+        let expires = self.notice_ms() > 0;
         vec![
             mistake("stale_node_started", true, self.start_stale(swarm, rng.clone())),
             mistake("old_copy_in_sync", true, put_back_seated(swarm, rng.clone())),
-            mistake("witness_put_back", true, self.put_back(swarm, rng.clone())),
-            mistake("witness_restored_unseen", true, self.restore_unseen(swarm, rng.clone())),
+            mistake("witness_put_back", expires, self.put_back(swarm, rng.clone())),
+            mistake("witness_restored_unseen", expires, self.restore_unseen(swarm, rng.clone())),
             mistake("disk_full_beside_witness", true, fill_disk(swarm, rng.clone())),
             mistake("old_copy_alone", true, self.put_back_alone(swarm, rng.clone())),
             mistake("separate_witnesses", true, self.separate(swarm, rng)),
@@ -154,10 +184,16 @@ impl Witness {
     /// Loses a node, its disk or the link, at times during an outage of the witness.
     async fn lose_peer(&self, swarm: &Swarm, mut rng: Rng) -> Checked {
         let (world, victim, _) = pick(swarm, &mut rng).await?;
+        if rng.chance(0.2) {
+            self.expire_beside_peer(&world, victim).await?;
+        }
         let has_outage = rng.chance(0.4);
         if has_outage {
             self.bucket.fail_for(OUTAGE);
             swarm.write(&DIARIES, &mut rng).await?;
+        } else if self.max_gaps_ms[1] == WitnessSection::default().max_gap_ms {
+            // The default must outlast one request's timeout.
+            *self.unanswered.lock() = (victim == FIRST).then_some(SECOND);
         }
         let loss = rng.below(3);
         match loss {
@@ -167,6 +203,10 @@ impl Witness {
         if has_outage {
             expect_no_writes(&world, "without the witness").await?;
             self.bucket.behave(2, 0.0);
+            if self.notice_ms() > 0 {
+                expect_expiry(&world, "with an expired seat").await?;
+                return reunite(swarm).await;
+            }
         }
         until_alone(&world).await?;
         self.bucket.fail_for(OUTAGE);
@@ -177,6 +217,17 @@ impl Witness {
         }
         world.count("takeovers_confirmed");
         reunite(swarm).await
+    }
+
+    /// A node that only lacks the witness stays in service, and gets a new seat afterwards.
+    async fn expire_beside_peer(&self, world: &World, node: NodeId) -> Checked {
+        *self.cut_off.lock() = Some(node);
+        wait(self.notice_ms() + CLAIM_MS).await;
+        let is_ready = |it: Cluster| it.readiness().map_err(|why| why.to_string());
+        let are_ready = async || world.clusters().try_for_each(is_ready);
+        world.eventually("both nodes to be ready without the witness", are_ready).await?;
+        *self.cut_off.lock() = None;
+        until_protected(world).await
     }
 
     /// Leaves only the node that has missed some writes, at times with an emptied witness.
@@ -199,63 +250,56 @@ impl Witness {
         reunite(swarm).await
     }
 
-    /// Cuts the link, and takes the witness back to when both nodes had a seat as soon as one is
-    /// alone. At times the other cannot read the witness until then.
-    async fn put_back(&self, swarm: &Swarm, mut rng: Rng) -> Checked {
-        let (world, victim, _) = pick(swarm, &mut rng).await?;
-        let earlier = self.bucket.objects().clone();
-        *self.cut_off.lock() = rng.chance(0.5).then_some(victim);
-        world.partition(victim, None, OUTAGE.as_millis() as u64);
-        let first_shard = async {
-            while !world.clusters().any(|cluster| leads_alone(&cluster)) {
-                wait(1).await;
+    /// Cuts the link, and returns the first node that leads a shard alone, as soon as it does.
+    async fn cut_link(&self, world: &Arc<World>) -> Checked<NodeId> {
+        world.partition(FIRST, None, OUTAGE.as_millis() as u64);
+        for _ in 0..self.notice_ms() + 2 * CLAIM_MS {
+            if let Some(cluster) = world.clusters().find(leads_alone) {
+                return Ok(cluster.me().node);
             }
-        };
-        if timeout(Duration::from_millis(2 * TAKEOVER_MS), first_shard).await.is_err() {
-            return violated(format!("V: no node continues alone: {}", problems(&world)));
+            wait(1).await;
         }
-        if rng.chance(0.5) {
-            swarm.write(&DIARIES, &mut rng).await?;
-        }
+        violated(format!("V: no node continues alone: {}", problems(world)))
+    }
+
+    /// Takes the witness back to when both nodes had a seat as soon as one is alone. That node cannot
+    /// restore its claim until the other would have taken over.
+    async fn put_back(&self, swarm: &Swarm, mut rng: Rng) -> Checked {
+        let (world, ..) = pick(swarm, &mut rng).await?;
+        let earlier = self.bucket.objects().clone();
+        let alone = self.cut_link(&world).await?;
+        *self.cut_off.lock() = Some(alone);
+        swarm.write(&DIARIES, &mut rng).await?;
         *self.bucket.objects() = earlier;
+        wait(TAKEOVER_MS).await;
         *self.cut_off.lock() = None;
-        until_alone(&world).await?;
-        wait(rng.below(2 * TAKEOVER_MS)).await;
+        wait(rng.below(CLAIM_MS)).await;
         swarm.write(&DIARIES, &mut rng).await?;
         reunite(swarm).await
     }
 
-    /// Cuts off or suspends a node for longer than its seat lasts. Meanwhile the other takes over and
-    /// fails, and the witness goes back to when both had a seat.
+    /// Hides a takeover from one node for as short a time as possible. The other node fails at once,
+    /// and the witness goes back to when both had a seat.
     async fn restore_unseen(&self, swarm: &Swarm, mut rng: Rng) -> Checked {
         let (world, stale, other) = pick(swarm, &mut rng).await?;
         let earlier = self.bucket.objects().clone();
         *self.cut_off.lock() = Some(stale);
-        world.partition(stale, None, OUTAGE.as_millis() as u64);
-        until_alone(&world).await?;
-        swarm.write(&DIARIES, &mut rng).await?;
-        world.stop(other, Stop::Crashed);
-        let gap_ms = WitnessSection::default().max_gap_ms;
-        match rng.chance(0.5) {
-            true => wait(gap_ms).await,
-            false => world.place(stale).sim().report_suspend(gap_ms),
+        self.cut_link(&world).await?;
+        if rng.chance(0.5) {
+            swarm.write(&DIARIES, &mut rng).await?;
         }
-        let says_why = async || match problems(&world) {
-            all if all.contains("witness.max_gap_ms") => Ok(()),
-            all => Err(all),
-        };
-        world.eventually("a node to report its expired seat", says_why).await?;
+        world.stop(other, Stop::Crashed);
         let current = std::mem::replace(&mut *self.bucket.objects(), earlier);
         *self.cut_off.lock() = None;
-        expect_no_writes(&world, "on a node that has missed a takeover").await?;
+        expect_expiry(&world, "on a node that has missed a takeover").await?;
         *self.bucket.objects() = current;
         reunite(swarm).await?;
-        self.suspend_during_claim(swarm, rng).await
+        self.interrupt_claim(swarm, rng).await
     }
 
-    /// Suspends a node between the write of its claim and the grant. It cannot tell whether the write
-    /// arrived before or after a restore, so neither it nor its next process may use that claim.
-    async fn suspend_during_claim(&self, swarm: &Swarm, mut rng: Rng) -> Checked {
+    /// Suspends or restarts a node between the write of its claim and the grant. It cannot tell whether
+    /// the write arrived before or after a restore, so it must not use that claim.
+    async fn interrupt_claim(&self, swarm: &Swarm, mut rng: Rng) -> Checked {
         let (world, late, other) = pick(swarm, &mut rng).await?;
         let versions = self.bucket.objects().len();
         world.stop(other, Stop::Killed);
@@ -263,12 +307,13 @@ impl Witness {
             (self.bucket.objects().len() > versions).then_some(()).ok_or("no new version".into())
         };
         world.eventually("a claim", has_claimed).await?;
-        world.place(late).sim().report_suspend(2 * WitnessSection::default().max_gap_ms);
-        expect_no_writes(&world, "with an expired claim").await?;
         if rng.chance(0.5) {
+            world.place(late).sim().report_suspend(TAKEOVER_MS);
+            expect_expiry(&world, "with an expired claim").await?;
+        } else {
             world.stop(late, Stop::Killed);
             world.start(late, false);
-            expect_no_writes(&world, "with an expired claim, after a restart").await?;
+            expect_no_writes(&world, "with the claim of an earlier process").await?;
         }
         reunite(swarm).await
     }
@@ -286,12 +331,12 @@ impl Witness {
         until_alone(&world).await?;
         if rng.chance(0.5) {
             self.bucket.objects().clear();
-            wait(TAKEOVER_MS).await;
+            wait(CLAIM_MS).await;
         }
         world.partition(copied, None, OUTAGE.as_millis() as u64);
         world.place(copied).put_back(&copy);
         world.start(copied, false);
-        wait(TAKEOVER_MS).await;
+        wait(CLAIM_MS).await;
         world.supervised(reunite(swarm)).await
     }
 
@@ -305,7 +350,7 @@ impl Witness {
             world.stop(FIRST, Stop::Killed);
         }
         world.resume().await?;
-        wait(TAKEOVER_MS).await;
+        wait(CLAIM_MS).await;
         if statuses(&world).any(|status| status.protected) {
             return violated("S: a node reports that two separate witnesses protect it");
         }
@@ -399,6 +444,14 @@ async fn until_alone(world: &World) -> Checked {
     let attempt =
         async || world.clusters().any(is_alone).then_some(()).ok_or_else(|| problems(world));
     world.eventually("a node to continue alone", attempt).await
+}
+
+async fn expect_expiry(world: &World, when: &str) -> Checked {
+    expect_no_writes(world, when).await?;
+    match problems(world) {
+        all if all.contains("witness.max_gap_ms") => Ok(()),
+        all => violated(format!("S: no node reports its expired seat: {all}")),
+    }
 }
 
 async fn expect_no_writes(world: &World, when: &str) -> Checked {
