@@ -202,7 +202,7 @@ pub const KEYS: &[Key] = &[
         "witness.max_gap_ms",
         "10000",
         Number(0, 3_600_000),
-        "Longest witness outage that a takeover survives; also delays takeovers",
+        "How long a read of the witness permits a takeover; at least 2000, or 0 for no limit",
     ),
     key(
         "log.segment_bytes",

@@ -33,10 +33,10 @@ section_with_defaults! {
         /// How long the other node is unreachable before this one begins to take over.
         pub takeover_ms: u64 = 1_000,
         /// How long this node may go without reading the witness, and still take over. A takeover
-        /// after a failure waits a little longer than this, which makes it safe to restore the witness.
+        /// after a failure waits a little longer than this, in case the witness is restored.
         ///
-        /// The minimum is 2,000. With 0, there is no limit and no wait, and **a witness that goes back
-        /// to an earlier state can let both nodes continue alone.**
+        /// The minimum is 2,000, and the higher of the two nodes' values applies. With 0 on both, there
+        /// is no limit and no wait, and **a restored witness can let both nodes continue alone.**
         pub max_gap_ms: u64 = 10_000,
         #[serde(skip)]
         pub(super) store: Registered<dyn WitnessStore>,

@@ -129,7 +129,8 @@ fn takeover_outwaits_the_seat_of_a_process_that_has_not_resigned() {
         world.kill(1);
         until_reported(&world, 2, "taking over from node 1.1, which takes 11 s").await;
         world.advance(secs(10)).await;
-        assert!(!problems(&world, 2).contains("have only one copy"));
+        let status = world.cluster(2).unwrap().status().witness.unwrap();
+        assert!(status.taking_over && !status.single_copy);
         world.advance(secs(3)).await;
         assert!(problems(&world, 2).contains("have only one copy"));
         world.restart(1);

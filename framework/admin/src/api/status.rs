@@ -61,6 +61,9 @@ pub struct WitnessStatus {
     pub reachable: bool,
     /// Whether both nodes are in sync, and either would continue if the other failed.
     pub protected: bool,
+    /// Whether the answering node has lost the other, and is about to continue alone.
+    #[serde(default)]
+    pub taking_over: bool,
 }
 
 /// The overall health of a cluster.

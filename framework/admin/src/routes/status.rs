@@ -284,6 +284,7 @@ pub(crate) async fn collect(context: &Shared) -> Result<Status, ApiError> {
             single_copy: it.single_copy,
             reachable: it.reachable,
             protected: it.protected,
+            taking_over: it.taking_over,
         }),
         nodes,
         shards,

@@ -248,6 +248,8 @@ fn timings(nodes: &[NodeDiagnostics]) -> Vec<Finding> {
     differing.map(finding).collect()
 }
 
+const AWAIT_TAKEOVER: &str = "wait for the takeover, and do not restart the node that makes it";
+
 fn failure_tolerance(status: &Status) -> Option<Finding> {
     let (cause, remedy) = match status {
         Status { failures_survived: 1.., .. } => return None,
@@ -261,6 +263,9 @@ fn failure_tolerance(status: &Status) -> Option<Finding> {
             "writes have only one copy".to_owned(),
             "start or replace the other node, and keep this one's disk until it has caught up",
         ),
+        Status { witness: Some(witness), node, .. } if witness.taking_over => {
+            (format!("node {node} is taking over"), AWAIT_TAKEOVER)
+        }
         Status { witness: Some(_), nodes, .. } if nodes.len() == 2 => (
             "a node could not continue alone".to_owned(),
             "both nodes must be up, accept writes and reach the same witness; see the other findings",
@@ -306,6 +311,8 @@ fn health(status: &Status, nodes: &[NodeDiagnostics]) -> Vec<Finding> {
     let leaderless = Some(list(leaderless)).filter(|shards| !shards.is_empty()).map(|shards| {
         let remedy = "start a majority of their nodes; if those are permanently lost, see \
                       `duractor force-new-cluster --help`";
+        let is_taking_over = status.witness.is_some_and(|it| it.taking_over);
+        let remedy = if is_taking_over { AWAIT_TAKEOVER } else { remedy };
         Check::Health.found(Error, None, format!("these shards have no leader: {shards}"), remedy)
     });
     let failed = nodes.iter().flat_map(|it| it.errors.iter().map(|error| (it.node, error)));

@@ -162,6 +162,14 @@ fn two_nodes_with_a_witness_are_not_told_to_add_a_third() {
 }
 
 #[test]
+fn takeover_needs_no_forced_cluster() {
+    let witness =
+        json!({ "single_copy": false, "reachable": true, "protected": false, "taking_over": true });
+    let changes = [("/status/shards/0/leader", Value::Null), ("/status/witness", witness)];
+    assert_finds(&changes, (Check::Health, Error, None), "wait for the takeover");
+}
+
+#[test]
 fn known_problems_are_not_hidden() {
     let leaderless = [("/status/shards/0/leader", Value::Null)];
     assert_finds(&leaderless, (Check::Health, Error, None), "no leader: 0");

@@ -46,6 +46,7 @@ fn describe_witness(witness: WitnessStatus) -> String {
     let state = match witness {
         WitnessStatus { single_copy: true, .. } => "WRITES HAVE ONE COPY",
         WitnessStatus { protected: true, .. } => "either node can continue alone",
+        WitnessStatus { taking_over: true, .. } => "this node is taking over",
         _ => "not ready for a failover",
     };
     format!("{}; {state}", if witness.reachable { "reachable" } else { "unreachable" })

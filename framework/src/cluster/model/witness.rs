@@ -115,6 +115,8 @@ pub struct WitnessStatus {
     pub reachable: bool,
     /// Whether both nodes are in sync, and either would continue if the other failed.
     pub protected: bool,
+    /// Whether this node has lost the other, and is about to continue alone.
+    pub taking_over: bool,
 }
 
 #[cfg(test)]

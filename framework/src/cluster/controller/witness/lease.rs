@@ -14,25 +14,32 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The lifetime of this node's seat. Its instants are on the [lease clock](crate::support::lease_clock).
 pub(super) struct Lease {
-    /// Zero if the seat never expires.
+    /// The longer of both nodes' settings. Zero if seats never expire.
     length: Duration,
     /// When the last successful read began.
     renewed_at: Instant,
+    /// Whether the seat had expired when its length was last set.
+    has_lapsed: bool,
 }
 
 impl Lease {
     pub(super) fn new(length: Duration, now: Instant) -> Self {
-        Self { length, renewed_at: now }
+        Self { length, renewed_at: now, has_lapsed: false }
+    }
+
+    pub(super) fn set_length(&mut self, length: Duration, now: Instant) {
+        (self.has_lapsed, self.length) = (self.is_over(now), length);
     }
 
     pub(super) fn is_over(&self, now: Instant) -> bool {
-        !self.length.is_zero() && now > self.renewed_at + self.length && !planted!(SeatNeverExpires)
+        let is_late = !self.length.is_zero() && now > self.renewed_at + self.length;
+        (self.has_lapsed || is_late) && !planted!(SeatNeverExpires)
     }
 
     /// Records a read, and returns whether the seat has lasted until its response.
     pub(super) fn renew(&mut self, asked_at: Instant, now: Instant) -> bool {
         let is_kept = !self.is_over(now);
-        self.renewed_at = asked_at;
+        (self.renewed_at, self.has_lapsed) = (asked_at, false);
         is_kept
     }
 
@@ -41,10 +48,9 @@ impl Lease {
         if self.length.is_zero() { IDLE_INTERVAL } else { IDLE_INTERVAL.min(self.length / 4) }
     }
 
-    /// Returns how long a claim must be in the record, if the peer's seat has this length. The
-    /// peer's clock may be 10% slower.
-    pub(super) fn notice(&self, peer_length: Duration) -> Duration {
-        self.length.max(peer_length) * 10 / 9
+    /// Returns how long a claim must be in the record. The peer's clock may be 10% slower.
+    pub(super) fn notice(&self) -> Duration {
+        self.length * 10 / 9
     }
 }
 
@@ -53,12 +59,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slow_response_does_not_extend_a_seat() {
+    fn neither_a_slow_response_nor_a_longer_setting_revives_a_seat() {
         let start = Instant::now();
         let at = |secs| start + Duration::from_secs(secs);
         let mut lease = Lease::new(Duration::from_secs(10), start);
         assert!(lease.renew(at(5), at(9)));
         assert!(!lease.is_over(at(15)));
+        lease.set_length(Duration::from_secs(60), at(16));
         assert!(!lease.renew(at(14), at(16)));
+        assert!(!lease.is_over(at(74)));
     }
 }

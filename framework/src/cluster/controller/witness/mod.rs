@@ -79,7 +79,7 @@ pub(crate) async fn run(
         reached_at: Instant::now(),
         unseated_since: None,
         is_replacing_seat: false,
-        peer_max_gap: Duration::ZERO,
+        is_peer_older: false,
         grant_at: None,
     };
     while task.shared.removal().is_none() && task.shared.log_failure().is_none() {
@@ -130,8 +130,8 @@ struct Task {
     lease: Lease,
     /// Whether this process lacks a seat only because the last one has expired.
     is_replacing_seat: bool,
-    /// How long the peer's seat lasts. Zero if it never expires.
-    peer_max_gap: Duration,
+    /// Whether the peer runs a release whose seats never expire.
+    is_peer_older: bool,
 }
 
 /// What this node's groups say about its peer.
@@ -378,14 +378,14 @@ impl Task {
             let passed = timeout(BARRIER_TIMEOUT, try_join_all(barriers)).await;
             self.is_caught_up = matches!(passed, Ok(Ok(_)));
         }
-        // A claim must outlast the peer's seat, so its length is needed before either is seated.
-        match shared.peer_standing().filter(|(from, _)| *from == peer) {
-            Some((_, it)) => self.peer_max_gap = Duration::from_millis(it.max_gap_ms),
-            None if shared.gate.version(peer) == ProtocolVersion::V6 => {}
-            None => {
-                self.refresh(self.lease.idle_interval()).await;
-                return Ok(());
-            }
+        // The nodes agree on the lifetime of a seat before either asks for one or grants one.
+        self.is_peer_older = shared.gate.version(peer) == ProtocolVersion::V6;
+        if let Some((_, standing)) = shared.peer_standing().filter(|(from, _)| *from == peer) {
+            let max_gap_ms = standing.max_gap_ms.max(shared.config.witness.max_gap_ms);
+            self.lease.set_length(Duration::from_millis(max_gap_ms), self.now());
+        } else if !self.is_peer_older {
+            self.refresh(self.lease.idle_interval()).await;
+            return Ok(());
         }
         // A record that seats a node with a claim would make its directory look like an old copy.
         if self.is_caught_up && !self.is_alone() && shared.gate.version(peer) >= ProtocolVersion::V6

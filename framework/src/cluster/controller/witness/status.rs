@@ -35,8 +35,15 @@ impl Task {
         };
         let protected = self.can_take_over()
             && matches!(situation, Situation::Together(peer) if is_peer_seated(*peer));
-        *lock(&shared.witness.status) =
-            Some(WitnessStatus { single_copy: false, reachable: self.is_reachable, protected });
+        let taking_over = matches!(situation, Situation::Lost(_, shards) if !shards.is_empty())
+            && self.may_claim()
+            && (self.can_take_over() || self.grant_at.is_some() || self.is_alone());
+        *lock(&shared.witness.status) = Some(WitnessStatus {
+            single_copy: false,
+            reachable: self.is_reachable,
+            protected,
+            taking_over,
+        });
 
         // A follower that catches up passes through earlier sizes of the cluster.
         let is_single = shared.state().current().count() == 1 && shared.leads();
@@ -82,10 +89,10 @@ impl Task {
             (Situation::Lost(peer, _), None) if self.has_resigned() && !self.is_alone() => {
                 format!("this node has stepped down, so it does not take over from node {peer}")
             }
-            (Situation::Lost(peer, _), None) if self.grant_at.is_some() && self.is_in_sync() => {
+            (Situation::Lost(peer, _), None) if self.grant_at.is_some() && self.may_claim() => {
                 format!(
-                    "this node is taking over from node {peer}, which takes {:.0} s",
-                    self.lease.notice(self.peer_max_gap).as_secs_f64()
+                    "this node is taking over from node {peer}, which takes {:.0} s in all; keep it running",
+                    self.lease.notice().as_secs_f64()
                 )
             }
             (Situation::Lost(peer, _), None) if self.is_reachable && !self.is_in_sync() => format!(

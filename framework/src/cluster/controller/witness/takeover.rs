@@ -38,13 +38,13 @@ impl Task {
         excluded.map_err(|error| format!("cannot continue without node {peer}: {error}"))
     }
 
-    /// A peer also reports that it is stopping while it starts, so only its resignation is proof. A
-    /// seat that never expires needs none, because no notice would outlast it.
+    /// A peer also reports that it is stopping while it starts, so only its resignation is proof. An
+    /// earlier release sends none, and no notice would outlast its seat.
     fn is_peer_stopping(&self, peer: Member) -> bool {
         let resigned = *lock(&self.shared.witness.resigned);
         let asked = lock(&self.shared.witness.asked).map(|(seat, ..)| seat);
         resigned.is_some_and(|it| it.member == peer && asked == Some(it))
-            || (self.peer_max_gap.is_zero() && self.shared.is_stopping(peer))
+            || (self.is_peer_older && self.shared.is_stopping(peer))
     }
 
     pub(super) fn has_resigned(&self) -> bool {
@@ -52,7 +52,7 @@ impl Task {
     }
 
     /// A node that cannot write leaves the claim to its peer.
-    fn may_claim(&self) -> bool {
+    pub(super) fn may_claim(&self) -> bool {
         let is_fit = can_write(&self.shared.about()) && !self.has_resigned();
         is_fit && (self.is_in_sync() || planted!(StaleTakesOver))
     }
@@ -65,7 +65,7 @@ impl Task {
         is_peer_stopping: bool,
         has_waited: bool,
     ) -> Result<(), String> {
-        let notice = self.lease.notice(self.peer_max_gap);
+        let notice = self.lease.notice();
         let is_immediate = is_peer_stopping || notice.is_zero();
         // Reading a claim back is not enough, because a write that ends it may still arrive.
         let is_written = |it: &Claim| self.grant_at.is_some() && self.known.1.has_claim(it.id);
@@ -85,9 +85,7 @@ impl Task {
         if (has_waited || is_immediate) && self.may_claim() {
             claim.granted = Some(self.known.0);
             self.save(Some(claim)).await?;
-            tracing::warn!(
-                "recorded in the witness that only this node is in sync; it continues alone"
-            );
+            tracing::warn!("the witness shows that only this node is in sync; it continues alone");
         }
         Ok(())
     }

@@ -29,7 +29,7 @@ pub(crate) struct Witness {
     cut_off: Arc<Lock<Option<NodeId>>>,
     /// The node whose next read is never answered.
     unanswered: Arc<Lock<Option<NodeId>>>,
-    /// The `witness.max_gap_ms` of each node.
+    /// The `witness.max_gap_ms` of each node. The second is the one that applies.
     max_gaps_ms: [u64; 2],
 }
 
@@ -60,7 +60,7 @@ impl WitnessStore for Access {
 impl Witness {
     pub(crate) fn new(run: &Arc<Run>, rng: &mut Rng) -> Self {
         let (bucket, default) = (Bucket::new(run, rng), WitnessSection::default().max_gap_ms);
-        let gaps = [[2_000, 2_000], [2_000, default], [0, 0]];
+        let gaps = [[0, 2_000], [2_000, default], [0, 0]];
         // Seats that never expire give up the guarantee that some mistakes check.
         let choices = gaps.len() - usize::from(run.plan.first_mistake.is_some());
         let max_gaps_ms = gaps[rng.index(choices)];
@@ -183,8 +183,8 @@ impl Feature for Witness {
 impl Witness {
     /// Loses a node, its disk or the link, at times during an outage of the witness.
     async fn lose_peer(&self, swarm: &Swarm, mut rng: Rng) -> Checked {
-        let (world, victim, _) = pick(swarm, &mut rng).await?;
-        if rng.chance(0.2) {
+        let (world, victim, other) = pick(swarm, &mut rng).await?;
+        if rng.chance(0.5) {
             self.expire_beside_peer(&world, victim).await?;
         }
         let has_outage = rng.chance(0.4);
@@ -193,7 +193,7 @@ impl Witness {
             swarm.write(&DIARIES, &mut rng).await?;
         } else if self.max_gaps_ms[1] == WitnessSection::default().max_gap_ms {
             // The default must outlast one request's timeout.
-            *self.unanswered.lock() = (victim == FIRST).then_some(SECOND);
+            *self.unanswered.lock() = Some(other);
         }
         let loss = rng.below(3);
         match loss {
@@ -278,22 +278,24 @@ impl Witness {
         reunite(swarm).await
     }
 
-    /// Hides a takeover from one node for as short a time as possible. The other node fails at once,
+    /// Hides a takeover from each node for as short a time as possible. The other node fails at once,
     /// and the witness goes back to when both had a seat.
     async fn restore_unseen(&self, swarm: &Swarm, mut rng: Rng) -> Checked {
-        let (world, stale, other) = pick(swarm, &mut rng).await?;
-        let earlier = self.bucket.objects().clone();
-        *self.cut_off.lock() = Some(stale);
-        self.cut_link(&world).await?;
-        if rng.chance(0.5) {
-            swarm.write(&DIARIES, &mut rng).await?;
+        let (world, one, another) = pick(swarm, &mut rng).await?;
+        for (stale, other) in [(one, another), (another, one)] {
+            let earlier = self.bucket.objects().clone();
+            *self.cut_off.lock() = Some(stale);
+            self.cut_link(&world).await?;
+            if rng.chance(0.5) {
+                swarm.write(&DIARIES, &mut rng).await?;
+            }
+            world.stop(other, Stop::Crashed);
+            let current = std::mem::replace(&mut *self.bucket.objects(), earlier);
+            *self.cut_off.lock() = None;
+            expect_expiry(&world, "on a node that has missed a takeover").await?;
+            *self.bucket.objects() = current;
+            reunite(swarm).await?;
         }
-        world.stop(other, Stop::Crashed);
-        let current = std::mem::replace(&mut *self.bucket.objects(), earlier);
-        *self.cut_off.lock() = None;
-        expect_expiry(&world, "on a node that has missed a takeover").await?;
-        *self.bucket.objects() = current;
-        reunite(swarm).await?;
         self.interrupt_claim(swarm, rng).await
     }
 
