@@ -16,7 +16,7 @@ const FORMAT: u32 = 1;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Seat {
     pub(crate) member: Member,
-    /// A random number that the process chose when it started, or when its last seat expired.
+    /// A random number that the process chose when it started, or when it last lost its seat.
     pub(crate) token: u64,
 }
 

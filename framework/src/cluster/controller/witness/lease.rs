@@ -2,8 +2,8 @@
 //!
 //! A witness that was put back looks like one in which the other node never made a claim. A seat
 //! therefore expires unless its node keeps reading the record, and a claim is granted only after it
-//! has been in the record for longer than a seat lasts. By then, the excluded node has either read the
-//! claim or lost its seat, so no earlier state of the witness lets it take over.
+//! has been in the record for longer than a seat lasts. By then, the excluded node has given up its seat,
+//! on reading the claim or on expiry, so no earlier state of the witness lets it take over.
 
 use std::time::Duration;
 

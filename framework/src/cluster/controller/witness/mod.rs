@@ -308,18 +308,20 @@ impl Task {
         self.read_at = Some(Instant::now());
         let Some(version) = self.note(read) else { return false };
         let is_fresh = !self.client.has_resumed;
-        if is_fresh && !self.lease.renew(asked_at, self.now()) && !self.is_alone() {
-            // The peer must grant a new seat, as it does after a restart.
-            self.is_replacing_seat |= self.known.1.has_seat(self.seat);
+        let is_expired = is_fresh && !self.lease.renew(asked_at, self.now()) && !self.is_alone();
+        let is_excluded = version.1.holder().is_some_and(|it| it != self.shared.me);
+        let is_news = version != self.known && !planted!(OldRecordAccepted);
+        self.is_replacing_seat |= is_expired && self.known.1.has_seat(self.seat);
+        if is_expired || (is_excluded && is_news) {
+            // No earlier record has this token, so the peer must grant a new seat.
             self.seat.token = self.shared.env.entropy.next_u64();
         }
-        if version.0 <= self.known.0 && version != self.known && !planted!(OldRecordAccepted) {
+        self.is_replacing_seat &= !is_excluded && !version.1.has_seat(self.seat);
+        if version.0 <= self.known.0 && is_news {
             tracing::error!(seen = self.known.0, found = version.0, "the witness has gone back");
             self.floor = self.floor.max(self.known.0.saturating_add(1));
         }
         self.known = version;
-        let is_excluded = self.known.1.holder().is_some_and(|it| it != self.shared.me);
-        self.is_replacing_seat &= !is_excluded && !self.known.1.has_seat(self.seat);
         is_fresh
     }
 

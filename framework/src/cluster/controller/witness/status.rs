@@ -91,7 +91,8 @@ impl Task {
             }
             (Situation::Lost(peer, _), None) if self.grant_at.is_some() && self.may_claim() => {
                 format!(
-                    "this node is taking over from node {peer}, which takes {:.0} s in all; keep it running",
+                    "this node is taking over from node {peer}, which takes {:.0} s in all; keep \
+                     it running",
                     self.lease.notice().as_secs_f64()
                 )
             }
