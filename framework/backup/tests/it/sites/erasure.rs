@@ -1,7 +1,10 @@
 //! Erasure and encryption reach every site.
 
+use std::collections::BTreeSet;
+
 use duractor::{
-    NodeBuilder,
+    Action, Batch, EventQuery, NodeBuilder, ProjectionPhase, ProjectionSpec, Sink, SinkError,
+    Worker,
     config::{ErasureSection, SiteSection},
     encryption::{Keyring, MasterKey},
     erasure::ErasureStage,
@@ -167,6 +170,66 @@ async fn an_erasure_reaches_a_fenced_primary_and_its_backups() {
     assert_erased::<PRIVATE>(&restored, "k").await;
     assert_eq!(note::<PRIVATE>(&restored, "other", "").await, ["stays"]);
     stop([a, b, restored]).await;
+}
+
+/// An external database with one entity. It holds the versions of the read model that have its row.
+#[derive(Clone, Default)]
+struct Database(Arc<Mutex<BTreeSet<u32>>>);
+
+impl Database {
+    fn versions(&self) -> Vec<u32> {
+        self.0.lock().unwrap().iter().copied().collect()
+    }
+}
+
+impl Sink<Noted> for Database {
+    async fn apply(&self, batch: Batch<Noted>, worker: &Worker) -> Result<(), SinkError> {
+        let mut rows = self.0.lock().unwrap();
+        for change in batch.changes {
+            match change.action {
+                Action::Event(_) => rows.insert(worker.version()),
+                _ => rows.remove(&worker.version()),
+            };
+        }
+        Ok(())
+    }
+}
+
+/// A site's list of read models is lost with its disks, but their database is not.
+#[tokio::test]
+async fn a_rebuilt_site_names_an_earlier_read_model_only_if_it_registers_that_version() {
+    for (registered, missed) in [(&[1, 2][..], &["notes (version 1)"][..]), (&[2], &[])] {
+        let ((net, disks), database) = (setup(), Database::default());
+        let with = |dir, versions: &[u32]| {
+            let query = EventQuery::of::<Notes<KEPT>>;
+            let spec =
+                |it: &u32| ProjectionSpec::new("notes", query(), database.clone()).version(*it);
+            versions.iter().map(spec).fold(builder(&disks, dir), NodeBuilder::project)
+        };
+        let (a, _) = net.start_with(with("a", &[1]), one_of_two("a", ""), None).await;
+        let (b, site) = net.start_with(with("b", &[]), one_of_two("b", "a"), None).await;
+        note::<KEPT>(&a, "k", SECRET).await;
+        eventually(async || database.versions() == [1]).await;
+        caught_up(&site).await;
+        site.switchover().await.unwrap();
+        a.shutdown().await;
+
+        let (a, site) = net.start_with(with("empty", registered), one_of_two("a", "b"), None).await;
+        caught_up(&site).await;
+        site.switchover().await.unwrap();
+        let has_taken_over = async || {
+            let all = a.projections().status().await;
+            all.iter().any(|it| it.version == 2 && it.phase == ProjectionPhase::Active)
+        };
+        eventually(has_taken_over).await;
+        eventually(async || database.versions() == [1, 2]).await;
+        let entity = EntityId::new("kept", "k").unwrap();
+        a.erase(&entity).await.unwrap();
+        completes(&a, &entity).await;
+        assert!(!database.versions().contains(&2));
+        assert_eq!(a.erasure_status(&entity).await.unwrap().unwrap().missed_projections, missed);
+        stop([a, b]).await;
+    }
 }
 
 #[tokio::test]
