@@ -13,7 +13,7 @@ Exit codes:
   3  Authentication failed, or the user lacks the right
   4  The node is unreachable or unavailable; nothing was changed
   5  The request was rejected, or its subject does not exist; nothing was changed
-  6  The outcome is unknown, or the change is still in progress; it is safe to repeat
+  6  The outcome is unknown, or the change is still in progress; it is safe to repeat, except a split
   7  A check found problems";
 
 /// The exit codes of failures. Scripts rely on the numbers.

@@ -8,7 +8,7 @@ use duractor_admin::api::{
 use super::{Confirmed, Remote, Why};
 use crate::{
     client::Route,
-    failure::Result,
+    failure::{Exit, Result},
     output::{Output, row},
     text::list,
 };
@@ -87,7 +87,15 @@ impl Remote<'_> {
         self.out.confirm(flags.yes, &warning, "yes")?;
         let body = flags.why.body();
         for shard in shards {
-            self.change(Route::api(format!("cluster/shards/{shard}/split")), &body).await?;
+            let done =
+                self.change(Route::api(format!("cluster/shards/{shard}/split")), &body).await;
+            done.map_err(|failure| match failure.exit {
+                Exit::OutcomeUnknown => failure.hint(
+                    "the split may continue; check `duractor status` and `duractor shards` before \
+                     you repeat the command, which would split the shard again",
+                ),
+                _ => failure,
+            })?;
         }
         Ok(())
     }

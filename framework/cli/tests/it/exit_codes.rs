@@ -23,6 +23,7 @@ async fn change_that_may_have_arrived_has_an_unknown_outcome() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let flags = format!("--at {} --timeout 200ms", silent.local_addr().unwrap());
     run(dir.path(), &format!("resume 1 {flags}")).await.exits(6).says("may have been made");
+    run(dir.path(), &format!("split 0 --yes {flags}")).await.exits(6).says("split the shard again");
     run(dir.path(), &format!("status {flags}")).await.exits(4).says("timed out");
 }
 
