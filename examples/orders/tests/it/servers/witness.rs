@@ -99,9 +99,11 @@ struct Pair {
 }
 
 impl Pair {
-    async fn start(variables: &[(&str, &str)]) -> Self {
+    /// Starts both nodes with `variables`, which `overrides` replaces on node 1.
+    async fn start(variables: &[(&str, &str)], overrides: &[(&str, &str)]) -> Self {
         let ports = free_addresses(6).unwrap();
         let mut cluster = Cluster::prepare(&ports, variables, &[]);
+        cluster.commands[0].envs(overrides.iter().copied());
         let is_cut = Arc::new(AtomicBool::new(false));
         let mut links = JoinSet::new();
         let mut seeds = Vec::new();
@@ -234,7 +236,7 @@ impl Pair {
 
 /// Runs each fault with the witness, and then without it.
 async fn drill(variables: &[(&str, &str)], set_reachable: impl AsyncFn(bool)) {
-    let mut pair = Pair::start(variables).await;
+    let mut pair = Pair::start(variables, &[]).await;
     for has_witness in [true, false] {
         for victim in [Some(0), Some(1), None] {
             println!("witness: {has_witness}; killed: {victim:?}");
@@ -286,11 +288,11 @@ async fn one_node_continues_with_a_witness_in_a_directory() {
 }
 
 /// Pauses node 2 while node 1 takes over, then pauses node 1, and makes the witness forget that.
+/// Node 2 sets no limit for its seat, so node 1's `max_gap` applies to both.
 async fn hide_takeover(witness: &Path, max_gap: &str) -> Pair {
     let url = format!("file://{}", witness.display());
-    let mut pair =
-        Pair::start(&[("DURACTOR_WITNESS_URL", &url), ("DURACTOR_WITNESS_MAX_GAP_MS", max_gap)])
-            .await;
+    let gap = |value| ("DURACTOR_WITNESS_MAX_GAP_MS", value);
+    let mut pair = Pair::start(&[("DURACTOR_WITNESS_URL", &url), gap("0")], &[gap(max_gap)]).await;
     pair.writers.shutdown().await;
     let record = witness.read_dir().unwrap().next().unwrap().unwrap().path();
     let versions = || Vec::from_iter(record.read_dir().unwrap().map(|it| it.unwrap().path()));
