@@ -37,7 +37,8 @@ pub enum ErrorCode {
     RateLimited,
     /// 503: the node or the cluster cannot serve the request now. Nothing was changed.
     Unavailable,
-    /// 504: the change may have taken effect, or may still be in progress. It is safe to repeat.
+    /// 504: the change may have taken effect, or may still be in progress. It is safe to repeat,
+    /// except a split.
     OutcomeUnknown,
 }
 
