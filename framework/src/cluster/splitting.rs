@@ -38,8 +38,18 @@ impl Cluster {
             let map = self.shared.groups.shard_map();
             let what = "splitting a shard";
             let before = map.get();
-            self.operate(what, Operation::Split { shard, depth: before.depth(shard) }, reason)
-                .await?;
+            let timed_out = |why: &str| {
+                let last = format!(
+                    "{why}; the split may continue, and repeating it after it has completed splits \
+                     the shard again"
+                );
+                self.timed_out(what, last)
+            };
+            let operation = Operation::Split { shard, depth: before.depth(shard) };
+            match self.operate(what, operation, reason).await {
+                Err(ClusterError::TimedOut { last, .. }) => return Err(timed_out(&last)),
+                started => started?,
+            }
             let child = async {
                 map.until_split(shard, &before).await;
                 let child =
@@ -50,9 +60,7 @@ impl Cluster {
                 child
             };
             let child = timeout(self.shared.operation_timeout(), child).await.ok().flatten();
-            child.ok_or_else(|| {
-                self.timed_out(what, "the cluster's status says why it waits".to_owned())
-            })
+            child.ok_or_else(|| timed_out("the cluster's status says why it waits"))
         })
         .await
     }
