@@ -85,14 +85,14 @@ pub(crate) enum Decided {
     Swept { attempt: u64, at: Timestamp },
 }
 
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Decisions {
     committed: Committed,
     aborted: BTreeSet<u64>,
 }
 
 /// What a coordinator has committed. Earlier releases store the first two variants as an `Option`.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 enum Committed {
     #[default]
     None,
@@ -143,12 +143,42 @@ pub(crate) struct Redact {
     pub(crate) erased: Vec<EntityId>,
 }
 
+fn nobody() -> EntityId {
+    EntityId::new(REDACTED, "-").expect("the id is valid")
+}
+
 impl Decisions {
     /// Returns the participants that the state names. An erased one may have the kind
     /// [`REDACTED`].
     pub(crate) fn participants(&self) -> impl Iterator<Item = &EntityId> {
         let own = self.one().into_iter().flat_map(|(_, parts, _)| parts);
         own.chain(self.ledger().parts()).map(|(entity, _)| entity)
+    }
+
+    /// Returns the state that follows a [`Redact`].
+    pub(crate) fn without(&self, erased: &[EntityId]) -> Self {
+        let mut state = self.clone();
+        self.redaction(erased).iter().for_each(|event| Coordinator::apply(&mut state, event));
+        state
+    }
+
+    /// Returns a state whose only participant is redacted.
+    pub(crate) fn redacted() -> Self {
+        let committed = Committed::One(0, vec![(nobody(), 0)], vec![Bytes::new()]);
+        Self { committed, ..Self::default() }
+    }
+
+    fn redaction(&self, erased: &[EntityId]) -> Vec<Decided> {
+        let Some((attempt, parts, replies)) = self.one() else {
+            return self.ledger().redact(erased);
+        };
+        let (mut parts, mut replies) = (parts.clone(), replies.clone());
+        for ((entity, _), reply) in parts.iter_mut().zip(&mut replies) {
+            if erased.contains(entity) {
+                (*entity, *reply) = (nobody(), Bytes::new());
+            }
+        }
+        vec![Decided::Committed { attempt, parts, replies }]
     }
 
     /// Returns the committed attempt of a transaction's own coordinator.
@@ -230,18 +260,7 @@ impl Handle<Resolve> for Coordinator {
 
 impl Handle<Redact> for Coordinator {
     fn handle(&self, state: &Decisions, redact: Redact, _: &Context) -> Effect<Self, ()> {
-        let (Some((attempt, parts, replies)), Ok(nobody)) =
-            (state.one(), EntityId::new(REDACTED, "-"))
-        else {
-            return Effect::persist_all(state.ledger().redact(&redact.erased)).reply_with(());
-        };
-        let (mut parts, mut replies) = (parts.clone(), replies.clone());
-        for ((entity, _), reply) in parts.iter_mut().zip(&mut replies) {
-            if redact.erased.contains(entity) {
-                (*entity, *reply) = (nobody.clone(), Bytes::new());
-            }
-        }
-        Effect::persist(Decided::Committed { attempt, parts, replies }).reply_with(())
+        Effect::persist_all(state.redaction(&redact.erased)).reply_with(())
     }
 }
 

@@ -53,7 +53,7 @@ pub(crate) fn is_shared(coordinator: &EntityId) -> bool {
 }
 
 /// The state of a shared coordinator. Stored, so the field order must not change.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Ledger {
     /// The participants and the time of each open commit, by attempt number and id.
     open: BTreeMap<(u64, String), (Vec<Prepared>, Timestamp)>,

@@ -69,7 +69,7 @@ async fn check(service: &Erasures, erasures: Vec<(Erasure, String)>) -> Result<(
     };
     let sites = async {
         match shared.state::<ErasureState>().sites.get() {
-            Some(erase) => erase(erasures).await,
+            Some(sites) => sites.erase(erasures).await,
             None => Ok(()),
         }
     };

@@ -4,26 +4,35 @@
 //! Such an entity first forgets them with an ordinary event. It is then *trimmed*: a snapshot
 //! replaces all of its events, and the register tells the nodes to purge those and the older
 //! snapshots. Every step can be repeated after a failure.
+//!
+//! A fenced site accepts no commands and never writes again, so its coordinators forget with the
+//! snapshot alone.
 
 use std::{sync::Arc, time::Duration};
 
-use duractor_journal::{EntityId, Seq, ShardId};
+use bytes::Bytes;
+use duractor_journal::{EntityId, Seq, ShardId, Term};
 use duractor_snapshot::{Retention, Snapshot};
 use tokio::time::Instant;
 
 use super::{
     register::Step,
     service::{Digests, Erasures},
+    state::ErasureState,
     wire::Response,
 };
 use crate::{
+    codec::write_state,
     entity::{
         error::AskError,
         state_machine::{image, window::DedupWindow},
-        txn_coordinator::{COORDINATOR, Coordinator, REDACTED, Redact, shared::is_shared},
+        system_state::SystemState,
+        txn_coordinator::{
+            COORDINATOR, Coordinator, Decisions, REDACTED, Redact, shared::is_shared,
+        },
     },
     runtime::{
-        actor::detached,
+        actor::detached::{self, Recovered},
         dispatch,
         mailbox::EntityRegistry,
         wakeups::{forget_erased, wakeup_index_of},
@@ -92,13 +101,31 @@ async fn redact(
     id: &EntityId,
     erased: &Digests,
 ) -> Result<(), AskError> {
-    let participants: Vec<_> = {
-        let core = detached::complete(kind, id).await?;
-        core.state().typed::<Coordinator>().participants().cloned().collect()
+    let fenced = service.shared.state::<ErasureState>().sites.get().and_then(|it| it.fenced());
+    let was_standby = fenced.as_ref().is_some_and(|it| it.diverged_after.is_none());
+    let (seq, decisions) = match detached::recover(kind, id).await? {
+        Recovered::Complete(core) => (core.seq(), core.state().typed::<Coordinator>().clone()),
+        // A first copy that was cut short has events without the snapshot that they follow.
+        Recovered::Failed { last: None, .. } if was_standby => (Seq::ZERO, Decisions::redacted()),
+        Recovered::Failed { reason, .. } => {
+            return Err(AskError::Quarantined { entity: id.clone(), reason: reason.into() });
+        }
     };
     // The events of a shared coordinator also name participants that its state has forgotten.
-    let has_traces = is_shared(id) || participants.iter().any(|entity| entity.kind() == REDACTED);
-    let erased: Vec<_> = participants.into_iter().filter(|it| erased.contains(it)).collect();
+    let has_traces = is_shared(id) || decisions.participants().any(|it| it.kind() == REDACTED);
+    let erased: Vec<_> =
+        decisions.participants().filter(|it| erased.contains(it)).cloned().collect();
+    if fenced.is_some() {
+        let epoch = service.epoch(service.shared.map.of(id))?;
+        let last = service.shared.journal.head(id).await.map_err(AskError::journal)?.last_seq;
+        // The state is ahead of the events if an earlier attempt has saved only its snapshot.
+        if !erased.is_empty() || seq != last {
+            let state = write_state(&decisions.without(&erased));
+            let image = state.and_then(|state| image_of(&state, &SystemState::default()));
+            // A purge keeps the snapshots that have the same sequence number.
+            return replace(service, kind, (id, epoch), seq.max(last).next(), image).await;
+        }
+    }
     if !erased.is_empty() {
         let tries = (true, deadline(COMMAND_TIMEOUT));
         dispatch::ask(&service.shared, id, &Redact { erased }, tries).await?;
@@ -123,16 +150,32 @@ async fn trim(
     if head.last_seq <= trimmed.min(head.deleted_to) {
         return Ok(());
     }
+    let (to, state) = {
+        let core = detached::complete(kind, id).await?;
+        (core.seq(), core.state().encode().and_then(|state| image_of(&state, core.meta())))
+    };
+    replace(service, kind, (id, epoch), to, state).await
+}
+
+fn image_of(state: &[u8], meta: &SystemState) -> Result<Bytes, String> {
+    // These entities have no request ids and no schema changes.
+    image::encode(None, state, &DedupWindow::default(), meta)
+}
+
+/// Saves a snapshot, and has the nodes purge everything that precedes it.
+async fn replace(
+    service: &Erasures,
+    kind: &Arc<EntityRegistry>,
+    (id, epoch): (&EntityId, Term),
+    to: Seq,
+    state: Result<Bytes, String>,
+) -> Result<(), AskError> {
+    let shared = &service.shared;
+    let shard = shared.map.of(id);
     let failed = |cause: String| {
         AskError::unavailable(shard, format!("cannot save a snapshot of {id}: {cause}"))
     };
-    let (to, state) = {
-        // These entities have no request ids and no schema changes.
-        let core = detached::complete(kind, id).await?;
-        let state = core.state().encode().map_err(failed)?;
-        let image = image::encode(None, &state, &DedupWindow::default(), core.meta());
-        (core.seq(), image.map_err(failed)?)
-    };
+    let state = state.map_err(failed)?;
     let timestamp = shared.env.clock.now();
     let schema_version = kind.settings().state_version;
     let snapshot = Snapshot { entity: id.clone(), seq: to, timestamp, schema_version, state };
@@ -145,7 +188,12 @@ async fn trim(
         }
         None => None,
     };
-    shared.journal.delete_to(id, to, epoch).await.map_err(AskError::journal)?;
+    let journal = &shared.journal;
+    let deleted = match to > journal.head(id).await.map_err(AskError::journal)?.last_seq {
+        true => journal.skip_to(id, to, epoch),
+        false => journal.delete_to(id, to, epoch),
+    };
+    deleted.await.map_err(AskError::journal)?;
     let trimmed = Step::Trimmed { entity: id.clone(), to }.to_event().map_err(AskError::Codec)?;
     service.append(shard, vec![trimmed]).await
 }

@@ -88,9 +88,7 @@ impl Service for SiteService {
     }
 
     fn attach(&mut self, node: &Startup) {
-        let watch = self.watch.clone();
-        let erase = move |erasures| watch.erase(erasures);
-        node.shared.state::<ErasureState>().sites.get_or_init(|| Box::new(erase));
+        node.shared.state::<ErasureState>().sites.get_or_init(|| self.watch.clone());
         let settings = self.settings.take().or_else(|| Some(node.config()?.site.clone()));
         self.watch.set_up(settings.unwrap_or_default());
     }

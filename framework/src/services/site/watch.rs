@@ -20,6 +20,7 @@ use crate::{
     config::SiteSection,
     entity::{error::AskError, system_state::is_reserved, txn_coordinator::COORDINATOR},
     runtime::node_context::NodeContext,
+    services::erasure::state::Sites,
     support::locks::lock,
 };
 
@@ -99,18 +100,6 @@ impl SiteWatch {
         self.is_asking.store(false, SeqCst);
     }
 
-    /// Calls [`SiteHooks::erase`].
-    pub(crate) fn erase(
-        &self,
-        erasures: Vec<(Erasure, String)>,
-    ) -> BoxFuture<'static, Result<(), String>> {
-        match self.hooks.get().and_then(Weak::upgrade) {
-            Some(hooks) => hooks.erase(erasures),
-            None if self.has_peers() => Box::pin(async { Err(NO_HOOKS.to_owned()) }),
-            None => Box::pin(async { Ok(()) }),
-        }
-    }
-
     pub(crate) fn settings(&self) -> &SiteSection {
         self.settings.get_or_init(SiteSection::default)
     }
@@ -161,6 +150,20 @@ impl SiteWatch {
     pub(crate) fn claimed_version(&self, shard: ShardId) -> &AtomicU64 {
         let version = self.claimed.get_or_grow(shard, || shard.0 + 1, |_| AtomicU64::new(0));
         version.expect("the shard exists")
+    }
+}
+
+impl Sites for SiteWatch {
+    fn erase(&self, erasures: Vec<(Erasure, String)>) -> BoxFuture<'static, Result<(), String>> {
+        match self.hooks.get().and_then(Weak::upgrade) {
+            Some(hooks) => hooks.erase(erasures),
+            None if self.has_peers() => Box::pin(async { Err(NO_HOOKS.to_owned()) }),
+            None => Box::pin(async { Ok(()) }),
+        }
+    }
+
+    fn fenced(&self) -> Option<Arc<SiteRecord>> {
+        self.record().map(|(_, record)| record).filter(|it| it.role == SiteRole::Fenced)
     }
 }
 

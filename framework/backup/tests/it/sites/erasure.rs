@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use duractor::{
-    Action, Batch, EventQuery, NodeBuilder, ProjectionPhase, ProjectionSpec, Sink, SinkError,
-    Worker,
+    Action, Batch, EventQuery, NodeBuilder, ProjectionPhase, ProjectionSpec, RequestId, Sink,
+    SinkError, Worker,
     config::{ErasureSection, SiteSection},
     encryption::{Keyring, MasterKey},
     erasure::ErasureStage,
@@ -170,6 +170,80 @@ async fn an_erasure_reaches_a_fenced_primary_and_its_backups() {
     assert_erased::<PRIVATE>(&restored, "k").await;
     assert_eq!(note::<PRIVATE>(&restored, "other", "").await, ["stays"]);
     stop([a, b, restored]).await;
+}
+
+/// Commits a transaction across the shards. Its coordinator names the entity `kept/{key}`.
+async fn transact(node: &Node, key: &str, id: Option<&str>) {
+    let mut transaction = node.transaction();
+    if let Some(id) = id {
+        transaction = transaction.request_id(RequestId::new(id).unwrap());
+    }
+    for key in ["0", "1", "2", "3", "4", "5", key] {
+        transaction.ask(&node.entity::<Notes<KEPT>>(key).unwrap(), Note("joined".into()));
+    }
+    transaction.run().await.unwrap();
+}
+
+async fn erase(node: &Node, key: &str) {
+    let entity = EntityId::new("kept", key).unwrap();
+    node.erase(&entity).await.unwrap();
+    completes(node, &entity).await;
+}
+
+/// A fenced site accepts no commands, and does not receive the primary's redaction.
+#[tokio::test]
+async fn an_erasure_reaches_the_coordinators_of_a_fenced_site() {
+    let (net, disks) = setup();
+    let (a, _) = net.start_with(builder(&disks, "a"), one_of_two("a", ""), None).await;
+    let (b, site) = net.start_with(builder(&disks, "b"), one_of_two("b", "a"), None).await;
+    transact(&a, SECRET, Some("first")).await;
+    transact(&a, "Jx4later9Kv", Some("second")).await;
+    caught_up(&site).await;
+    net.set_down(true);
+    promote(&site).await;
+    net.set_down(false);
+    has_role(&a, SiteRole::Fenced).await;
+
+    for key in [SECRET, "Jx4later9Kv"] {
+        assert!(contains(&disks.path("a"), key));
+        erase(&b, key).await;
+        assert!(!contains(&disks.path("a"), key));
+    }
+    stop([a, b]).await;
+}
+
+/// A first copy has the events of an entity before the snapshot that they follow.
+#[tokio::test]
+async fn an_erasure_reaches_a_standby_that_was_fenced_during_its_first_copy() {
+    let (net, disks) = setup();
+    let (a, _) = net.start_with(builder(&disks, "a"), one_of_two("a", ""), None).await;
+    let (b, site) = net.start(builder(&disks, "b"), "b", "a").await;
+    // An erasure deletes the events that the shared coordinators have so far.
+    for _ in 0..32 {
+        transact(&a, "earlier", None).await;
+    }
+    erase(&a, "earlier").await;
+    transact(&a, SECRET, None).await;
+    for key in 0..6 {
+        note::<KEPT>(&a, &key.to_string(), &"large".repeat(100_000)).await;
+    }
+    caught_up(&site).await;
+
+    let mut slow = settings("c", "a");
+    (slow.bytes_per_s, slow.compress) = (512 << 10, false);
+    net.set_down(true);
+    let (c, _) = net.start_with(builder(&disks, "c"), slow, None).await;
+    net.deliver(SECRET).await;
+    promote(&site).await;
+    *net.last_reply.lock().unwrap() = None;
+    net.set_down(false);
+    has_role(&c, SiteRole::Fenced).await;
+
+    assert!(contains(&disks.path("c"), SECRET));
+    erase(&b, SECRET).await;
+    assert!(!contains(&disks.path("c"), SECRET));
+    erase(&b, "0").await;
+    stop([a, b, c]).await;
 }
 
 /// An external database with one entity. It holds the versions of the read model that have its row.
