@@ -106,6 +106,9 @@ impl TransactionError {
         if self.commit_status() == CommitStatus::Unknown {
             return self;
         }
+        if let Self::Failed { error: error @ AskError::Standby { .. }, .. } = self {
+            return Self::OutcomeUnknown { error };
+        }
         let reason =
             format!("an earlier attempt may have committed; the last attempt failed with: {self}");
         TransactionError::OutcomeUnknown { error: AskError::OutcomeUnknown { shard, reason } }

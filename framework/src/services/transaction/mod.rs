@@ -350,7 +350,12 @@ impl Transaction {
             // collide again.
             let random = shared.env.entropy.next_u64() % (wait.as_micros() as u64 + 1);
             let pause = wait / 2 + Duration::from_micros(random);
-            let known = matches!(error, TransactionError::OutcomeUnknown { .. }) && repeatable;
+            let known = match &error {
+                // Only the primary knows the outcome, so the caller must go there.
+                TransactionError::OutcomeUnknown { error: AskError::Standby { .. } } => false,
+                TransactionError::OutcomeUnknown { .. } => repeatable,
+                _ => false,
+            };
             let again = is_transient(&error) || known;
             if self.plan.once || !again || Instant::now() + pause >= deadline {
                 // A veto proves that no earlier attempt has locked the entity or has committed.

@@ -1,8 +1,8 @@
 //! Following, switching and promoting.
 
 use duractor::{
-    Action, Batch, EventQuery, Position, ProjectionSpec, Resume, Singleton, Sink, SinkError,
-    Worker,
+    Action, Batch, EventQuery, Position, ProjectionSpec, RequestId, Resume, Singleton, Sink,
+    SinkError, TransactionError, Worker,
     site::{SiteRole, internal::SiteStream},
 };
 use duractor_backup::site::{Promotion, SiteError};
@@ -25,6 +25,26 @@ async fn append(node: &Node, entity: EntityId, event: NewEvent) {
     let (expected_seq, events) = (journal.head(&entity).await.unwrap().last_seq, vec![event]);
     let batch = AppendBatch { entity, epoch, expected_seq, timestamp, request: None, events };
     journal.append(batch).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_standby_does_not_retry_a_transaction_with_a_request_id() {
+    let (net, disks) = setup();
+    let (a, _) = net.start(disks.builder("a"), "a", "").await;
+    let (b, site) = net.start(disks.builder("b"), "b", "a").await;
+    caught_up(&site).await;
+    for keys in [1, 6] {
+        let transaction = b.transaction().timeout(Duration::from_secs(3600));
+        let mut transaction = transaction.request_id(RequestId::new("id").unwrap());
+        for key in 0..keys {
+            transaction.ask(&b.entity::<Notes<KEPT>>(&key.to_string()).unwrap(), Note("x".into()));
+        }
+        let outcome = tokio::time::timeout(Duration::from_secs(60), transaction.run()).await;
+        let error = outcome.expect("no retries").err().unwrap();
+        let TransactionError::OutcomeUnknown { error } = error else { panic!("{error}") };
+        assert!(matches!(error, AskError::Standby { .. }), "{error}");
+    }
+    stop([a, b]).await;
 }
 
 #[tokio::test]
