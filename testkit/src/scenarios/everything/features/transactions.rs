@@ -20,6 +20,10 @@ impl Transactions {
         let diary = client.rng.chance(0.5).then(|| client.diary(None));
         let call = async |node: &Node| -> Result<(), BoxError> {
             let mut transaction = node.transaction().timeout(ASK_TIMEOUT);
+            // With a request id, it has a coordinator of its own, which keeps the replies.
+            if transfer % 4 == 0 {
+                transaction = transaction.request_id(RequestId::new(&format!("t{transfer}"))?);
+            }
             for (purse, by) in parts {
                 transaction.ask(&node.entity::<Purse>(&purse.to_string())?, Shift { transfer, by });
             }
