@@ -121,6 +121,10 @@ fn node_that_missed_splits_catches_up_and_serves_them() {
 
         let unknown = world.cluster(3).unwrap().split(ShardId(5), "a test").await;
         assert!(matches!(unknown, Err(ClusterError::Refused(RejectReason::UnknownShard { .. }))));
+
+        world.crash(2);
+        let stuck = world.cluster(3).unwrap().split(ShardId(0), "a test").await.unwrap_err();
+        assert!(stuck.to_string().contains("the split may continue"), "{stuck}");
     });
 }
 
