@@ -27,6 +27,8 @@ pub(super) struct MachineState {
     pub(super) disks: u64,
     /// The process, set as soon as it starts.
     pub(super) process: Option<Arc<Process>>,
+    /// The number of the last process that started, or 0.
+    pub(super) last_boot: Boot,
     pub(super) life: Option<AbortHandle>,
     /// When the current freeze ends, if the process is frozen.
     pub(super) frozen: Option<Instant>,
@@ -67,7 +69,8 @@ impl Process {
 impl Machine {
     pub(super) fn new(id: NodeId, sim: SimEnv) -> Self {
         let sim = Arc::new(sim);
-        let state = MachineState { sim, disks: 0, process: None, life: None, frozen: None };
+        let state =
+            MachineState { sim, disks: 0, process: None, last_boot: 0, life: None, frozen: None };
         Self { id, state: Lock::new(state), changed: Notify::new() }
     }
 
@@ -77,6 +80,10 @@ impl Machine {
 
     pub(crate) fn sim(&self) -> Arc<SimEnv> {
         self.lock().sim.clone()
+    }
+
+    pub(crate) fn last_boot(&self) -> Boot {
+        self.lock().last_boot
     }
 
     pub(crate) fn is_up(&self) -> bool {

@@ -157,7 +157,7 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
             stopping: AtomicBool::new(false),
             up: Lock::default(),
         });
-        state.process = Some(process.clone());
+        (state.process, state.last_boot) = (Some(process.clone()), boot);
         state.sim.disk().restart();
         let (site, sim) = (self.clone(), state.sim.clone());
         let life = tokio::spawn(async move { live(&site, &process, &sim, form).await });

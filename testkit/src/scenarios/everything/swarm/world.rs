@@ -323,10 +323,11 @@ impl Site for World {
     }
 
     fn restart_after(self: &Arc<Self>, id: NodeId, ms: u64) {
-        let world = self.clone();
+        let (world, boot) = (self.clone(), self.place(id).last_boot());
         tokio::spawn(async move {
             sleep(Duration::from_millis(ms)).await;
-            if !world.is_held.load(Relaxed) {
+            // If the node has started meanwhile, a later outage is not this one's to end.
+            if !world.is_held.load(Relaxed) && world.place(id).last_boot() == boot {
                 world.start(id, false);
             }
         });
