@@ -273,6 +273,12 @@ impl Redundant {
     /// Finds the write that counts. Completes a conditional write that was interrupted.
     async fn find(&self, roster: &Roster, name: &str) -> Answer<Option<(Write, Slots)>> {
         let mut slots = self.read_all(roster, name).await;
+        // A removal during the read looks the same, and completing the write would undo it.
+        if self.mode != Mode::ReadOnly
+            && matches!(judge(self.layout(), &slots), Verdict::Leading(_))
+        {
+            slots = self.read_all(roster, name).await;
+        }
         let write = match judge(self.layout(), &slots) {
             // Another node may have written it to the other mirror alone.
             Verdict::Absent if self.is_pair() && successes(&slots) < 2 && names::is_data(name) => {

@@ -430,3 +430,19 @@ async fn wrong_lists_are_refused_and_change_nothing() {
     }
     assert_eq!(other.objects().len(), 1);
 }
+
+/// Such a read sees the object in only some locations, as after an interrupted conditional write.
+#[tokio::test(start_paused = true)]
+async fn read_during_which_the_locations_are_emptied_does_not_restore_the_object() {
+    for seed in 0..200 {
+        let archive = Archive::new(6, 2, seed);
+        let client = archive.flaky_client(0);
+        assert!(client.create(NAMES[1], Bytes::from_static(b"old")).await.unwrap());
+        let empty = async {
+            sleep(Duration::from_millis(seed % 20)).await;
+            archive.stores.iter().for_each(|store| store.objects().clear());
+        };
+        tokio::join!(client.get(NAMES[1]), empty).0.unwrap();
+        assert!(!(0..6).any(|at| archive.has(at, NAMES[1])), "seed {seed}");
+    }
+}
