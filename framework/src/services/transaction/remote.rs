@@ -193,7 +193,7 @@ pub(crate) fn inbound(shared: Arc<NodeContext>, inbound: InboundCommand) {
         let Transact { parts, request_id, timeout_ms, once } =
             Transact::decode(version, &payload).map_err(AskError::Codec)?;
         let timeout = Duration::from_millis(timeout_ms);
-        let metadata = options.metadata;
+        let (metadata, has_id) = (options.metadata, request_id.is_some());
         let plan = Plan { parts, request_id, timeout, once, metadata, ..Plan::default() };
         let verdict = match plan.run(shared).await {
             Ok(done) => Verdict::Committed(done.replies),
@@ -209,6 +209,12 @@ pub(crate) fn inbound(shared: Arc<NodeContext>, inbound: InboundCommand) {
             }
             Err(TransactionError::Aborted) => Verdict::Aborted,
             Err(TransactionError::Invalid { reason }) => Verdict::Invalid(reason),
+            // A client reports any failure with a request id as unknown, and does not retry this one.
+            Err(TransactionError::OutcomeUnknown { error: error @ AskError::Standby { .. } })
+                if has_id =>
+            {
+                return Err(error);
+            }
             Err(TransactionError::OutcomeUnknown { error }) => {
                 return Err(AskError::outcome_unknown(shard, error));
             }
