@@ -162,7 +162,8 @@ impl Decisions {
         state
     }
 
-    /// Returns a state whose only participant is redacted.
+    /// Returns a state without decisions of any use. It names a redacted participant, so that an
+    /// erasure repeats an interrupted trim.
     pub(crate) fn redacted() -> Self {
         let committed = Committed::One(0, vec![(nobody(), 0)], vec![Bytes::new()]);
         Self { committed, ..Self::default() }

@@ -8,11 +8,11 @@
 //! A fenced site accepts no commands and never writes again, so its coordinators forget with the
 //! snapshot alone.
 
-use std::{sync::Arc, time::Duration};
+use std::{fmt::Display, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use duractor_journal::{EntityId, Seq, ShardId, Term};
-use duractor_snapshot::{Retention, Snapshot};
+use duractor_journal::{EntityId, JournalError, Seq, ShardId};
+use duractor_snapshot::{Criteria, Retention, Snapshot};
 use tokio::time::Instant;
 
 use super::{
@@ -37,6 +37,7 @@ use crate::{
         mailbox::EntityRegistry,
         wakeups::{forget_erased, wakeup_index_of},
     },
+    sharding::snapshot_replication::Fetched,
     support::task::deadline,
 };
 
@@ -101,31 +102,15 @@ async fn redact(
     id: &EntityId,
     erased: &Digests,
 ) -> Result<(), AskError> {
-    let fenced = service.shared.state::<ErasureState>().sites.get().and_then(|it| it.fenced());
-    let was_standby = fenced.as_ref().is_some_and(|it| it.diverged_after.is_none());
-    let (seq, decisions) = match detached::recover(kind, id).await? {
-        Recovered::Complete(core) => (core.seq(), core.state().typed::<Coordinator>().clone()),
-        // A first copy that was cut short has events without the snapshot that they follow.
-        Recovered::Failed { last: None, .. } if was_standby => (Seq::ZERO, Decisions::redacted()),
-        Recovered::Failed { reason, .. } => {
-            return Err(AskError::Quarantined { entity: id.clone(), reason: reason.into() });
-        }
-    };
-    // The events of a shared coordinator also name participants that its state has forgotten.
-    let has_traces = is_shared(id) || decisions.participants().any(|it| it.kind() == REDACTED);
-    let erased: Vec<_> =
-        decisions.participants().filter(|it| erased.contains(it)).cloned().collect();
-    if fenced.is_some() {
-        let epoch = service.epoch(service.shared.map.of(id))?;
-        let last = service.shared.journal.head(id).await.map_err(AskError::journal)?.last_seq;
-        // The state is ahead of the events if an earlier attempt has saved only its snapshot.
-        if !erased.is_empty() || seq != last {
-            let state = write_state(&decisions.without(&erased));
-            let image = state.and_then(|state| image_of(&state, &SystemState::default()));
-            // A purge keeps the snapshots that have the same sequence number.
-            return replace(service, kind, (id, epoch), seq.max(last).next(), image).await;
-        }
+    if let Some(site) =
+        service.shared.state::<ErasureState>().sites.get().and_then(|it| it.fenced())
+    {
+        return redact_fenced(service, kind, id, erased, site.diverged_after.is_none()).await;
     }
+    let (erased, has_traces) = {
+        let core = detached::complete(kind, id).await?;
+        mentions(id, core.state().typed::<Coordinator>(), erased)
+    };
     if !erased.is_empty() {
         let tries = (true, deadline(COMMAND_TIMEOUT));
         dispatch::ask(&service.shared, id, &Redact { erased }, tries).await?;
@@ -133,6 +118,69 @@ async fn redact(
         return Ok(());
     }
     trim(service, kind, id).await
+}
+
+/// Returns the erased entities that a coordinator's state names, and whether its events may name
+/// others.
+fn mentions(id: &EntityId, decisions: &Decisions, erased: &Digests) -> (Vec<EntityId>, bool) {
+    // The events of a shared coordinator also name participants that its state has forgotten.
+    let has_traces = is_shared(id) || decisions.participants().any(|it| it.kind() == REDACTED);
+    (decisions.participants().filter(|it| erased.contains(it)).cloned().collect(), has_traces)
+}
+
+/// Like [`redact`], without a command: the redacted state is saved after the last event.
+async fn redact_fenced(
+    service: &Erasures,
+    kind: &Arc<EntityRegistry>,
+    id: &EntityId,
+    erased: &Digests,
+    was_standby: bool,
+) -> Result<(), AskError> {
+    let (shared, shard) = (&service.shared, service.shared.map.of(id));
+    let epoch = service.epoch(shard)?;
+    let head = shared.journal.head(id).await.map_err(AskError::journal)?;
+    let (seq, decisions) = match detached::recover(kind, id).await? {
+        Recovered::Complete(core) => (core.seq(), core.state().typed::<Coordinator>().clone()),
+        // A first copy that was cut short has events without the snapshot that they follow.
+        Recovered::Failed { last: None, .. }
+            if was_standby && newest_snapshot(service, id).await? < head.deleted_to =>
+        {
+            crate::sometimes!(true, "fenced_coordinator_had_no_snapshot");
+            (Seq::ZERO, Decisions::redacted())
+        }
+        Recovered::Failed { reason, .. } => {
+            return Err(AskError::Quarantined { entity: id.clone(), reason: reason.into() });
+        }
+    };
+    let (erased, has_traces) = mentions(id, &decisions, erased);
+    // The state is ahead of the events if an earlier attempt has saved only its snapshot.
+    if erased.is_empty() && seq == head.last_seq {
+        return if has_traces { trim(service, kind, id).await } else { Ok(()) };
+    }
+    crate::sometimes!(true, "fenced_coordinator_redacted");
+    // A purge keeps the snapshots from `to` on, so it must follow those of all earlier attempts.
+    let to = newest_snapshot(service, id).await?.max(head.last_seq).next();
+    let state = write_state(&decisions.without(&erased));
+    let state = state.and_then(|state| image_of(&state, &SystemState::default()));
+    replace(service, kind, (id, to), state, || shared.journal.skip_to(id, to, epoch)).await
+}
+
+/// Returns the highest sequence number of an entity's snapshots. Every voter must respond.
+async fn newest_snapshot(service: &Erasures, id: &EntityId) -> Result<Seq, AskError> {
+    let (shared, shard) = (&service.shared, service.shared.map.of(id));
+    let failed = |cause: &dyn Display| {
+        AskError::unavailable(shard, format!("cannot find the newest snapshot of {id}: {cause}"))
+    };
+    let local = shared.snapshots.load(id, Criteria::ALL).await.map_err(|error| failed(&error))?;
+    let mut newest = local.map_or(Seq::ZERO, |snapshot| snapshot.seq);
+    while let Some(replicator) = &shared.replicator {
+        match replicator.fetch(shard, id, newest.next(), 1).await {
+            Fetched::Found(snapshot) => newest = snapshot.seq,
+            Fetched::Nothing => break,
+            Fetched::Unknown => return Err(failed(&"a voter did not respond")),
+        }
+    }
+    Ok(newest)
 }
 
 /// Replaces all events and snapshots of an entity with one snapshot of its committed state, unless
@@ -154,7 +202,7 @@ async fn trim(
         let core = detached::complete(kind, id).await?;
         (core.seq(), core.state().encode().and_then(|state| image_of(&state, core.meta())))
     };
-    replace(service, kind, (id, epoch), to, state).await
+    replace(service, kind, (id, to), state, || shared.journal.delete_to(id, to, epoch)).await
 }
 
 fn image_of(state: &[u8], meta: &SystemState) -> Result<Bytes, String> {
@@ -162,13 +210,13 @@ fn image_of(state: &[u8], meta: &SystemState) -> Result<Bytes, String> {
     image::encode(None, state, &DedupWindow::default(), meta)
 }
 
-/// Saves a snapshot, and has the nodes purge everything that precedes it.
-async fn replace(
+/// Saves a snapshot, deletes the events that precede it, and has the nodes purge them.
+async fn replace<T, F: Future<Output = Result<T, JournalError>>>(
     service: &Erasures,
     kind: &Arc<EntityRegistry>,
-    (id, epoch): (&EntityId, Term),
-    to: Seq,
+    (id, to): (&EntityId, Seq),
     state: Result<Bytes, String>,
+    delete: impl FnOnce() -> F,
 ) -> Result<(), AskError> {
     let shared = &service.shared;
     let shard = shared.map.of(id);
@@ -188,12 +236,7 @@ async fn replace(
         }
         None => None,
     };
-    let journal = &shared.journal;
-    let deleted = match to > journal.head(id).await.map_err(AskError::journal)?.last_seq {
-        true => journal.skip_to(id, to, epoch),
-        false => journal.delete_to(id, to, epoch),
-    };
-    deleted.await.map_err(AskError::journal)?;
+    delete().await.map_err(AskError::journal)?;
     let trimmed = Step::Trimmed { entity: id.clone(), to }.to_event().map_err(AskError::Codec)?;
     service.append(shard, vec![trimmed]).await
 }
