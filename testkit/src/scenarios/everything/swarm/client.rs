@@ -67,7 +67,9 @@ impl<'a> Client<'a> {
         let world = redirected.unwrap_or_else(|| swarm.primary());
         let request = Request { diary, began: run.now(), acked: None };
         let request = *swarm.state().present.writes.entry(write).or_insert(request);
+        *swarm.state().attempts.entry(world.number).or_default() += 1;
         let outcome = world.ask_on(world.any_node(&mut self.rng), call).await;
+        *swarm.state().attempts.entry(world.number).or_default() -= 1;
         let text = || format!("{write:?} to {diary:?}: {outcome:?}");
         world.log_step(u64::from(outcome.is_ok()), text);
         if outcome.is_ok() {

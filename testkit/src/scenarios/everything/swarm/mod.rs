@@ -134,6 +134,8 @@ pub(crate) struct State {
     pub(crate) primary: usize,
     /// Where the clients send their writes, if not to the primary.
     pub(crate) redirected: Option<Arc<World>>,
+    /// The number of writes that await a reply from each deployment.
+    pub(crate) attempts: BTreeMap<usize, usize>,
     pub(crate) present: History,
     past: Vec<History>,
     /// The diaries that the operator has tried to erase. No other may be erased anywhere.

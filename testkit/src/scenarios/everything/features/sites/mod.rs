@@ -152,6 +152,10 @@ impl Sites {
         wait(rng.below(faults_ms * 2 / 3)).await;
         operator.wan.state().isolated = Some(former);
         swarm.state().redirected = None;
+        // The successor's history begins after the load, so it must accept no client's write yet.
+        while swarm.state().attempts.get(&successor.number) > Some(&0) {
+            wait(10).await;
+        }
         let lost_after = operator.promote(&successor, &mut rng).await?;
         *self.promoted.lock() = Some((successor.number, lost_after));
         Ok(())
