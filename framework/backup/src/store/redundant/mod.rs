@@ -273,7 +273,8 @@ impl Redundant {
     /// Finds the write that counts. Completes a conditional write that was interrupted.
     async fn find(&self, roster: &Roster, name: &str) -> Answer<Option<(Write, Slots)>> {
         let mut slots = self.read_all(roster, name).await;
-        // A removal during the read looks the same, and completing the write would undo it.
+        // An object that was removed during the read looks like an interrupted write, and
+        // completing that write would bring it back.
         if self.mode != Mode::ReadOnly
             && matches!(judge(self.layout(), &slots), Verdict::Leading(_))
         {
