@@ -302,11 +302,13 @@ pub(crate) async fn replace(
         return Ok(None);
     }
     old.finish().await;
-    let Some(point) = select(&verify(&bucket.copy(rng)).await?, rng) else {
+    // A write of the old archiver can still arrive, so the same copy is listed and restored.
+    let copy = bucket.copy(rng);
+    let Some(point) = select(&verify(&copy).await?, rng) else {
         return violated("A: the backup has lost its last restore point");
     };
     let world = swarm.add_world(layout, rng);
-    let bounds = restore(&world, &bucket.copy(rng), &point, is_paused, false, rng).await?;
+    let bounds = restore(&world, &copy, &point, is_paused, false, rng).await?;
     Ok(Some((world, bounds)))
 }
 
