@@ -287,11 +287,11 @@ async fn an_erasure_reaches_a_standby_that_was_fenced_during_its_first_copy() {
 
     let mut slow = settings("c", "a");
     (slow.bytes_per_s, slow.compress) = (512 << 10, false);
+    let (c, copy) = net.start_with(builder(&disks, "c"), slow, None).await;
+    eventually(async || contains(&disks.path("c"), SECRET)).await;
     net.set_down(true);
-    let (c, _) = net.start_with(builder(&disks, "c"), slow, None).await;
-    net.deliver(SECRET).await;
+    assert_eq!(copy.status().await.unwrap().lag, None, "the first copy must be incomplete");
     promote(&site).await;
-    *net.last_reply.lock().unwrap() = None;
     net.set_down(false);
     has_role(&c, SiteRole::Fenced).await;
 
