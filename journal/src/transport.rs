@@ -157,7 +157,8 @@ impl ProtocolVersion {
     /// Adds the frame that has several routed commands and replies, and compressed records.
     pub const V6: Self = Self(6);
     /// Adds ordered commands, the messages that say whether a node listens for them, and those that
-    /// report a node's standing with its witness and ask for a log's end before a term.
+    /// report a node's standing with its witness, ask for a log's end before a term, and ask a leader
+    /// to commit a blank entry.
     pub const V7: Self = Self(7);
     /// The highest version that this release supports.
     pub const CURRENT: Self = Self::V7;

@@ -187,6 +187,7 @@ async fn reply(replica: &Replica, sender: Member, call: Call) -> Handled {
             let (read, _) = replica.leader_read().await?;
             Ok(Response::ReadIndex(Some(*read.read_log_id().log_id())))
         }
+        Call::CommitBlank => recovery_query::commit_blank(replica).await,
         Call::CheckpointBegin { vote, cut } => {
             if let Some(conflict) = divergence::find_in_checkpoint(replica, &vote, cut.at)
                 && divergence::refuses(replica, vote, conflict).await?

@@ -5,7 +5,9 @@
 //!
 //! - The most up-to-date log among all voters. No disk has anything beyond that, so it does not
 //!   matter that others may have discarded their tails too.
-//! - The log of a leader that a quorum confirms without this replica.
+//! - The log of a leader that a quorum confirms without this replica. If that quorum can leave out
+//!   an absent voter, it must also commit a new entry. That voter may be a candidate that holds this
+//!   replica's lost vote, and the entry keeps it from getting the other votes that it needs.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,7 +26,7 @@ use super::{
     recovery::{Survey, TERM_GAP},
     replica::Replica,
     types::{Group, RaftLogId, RaftMembership, RaftVote, members, to_log_id},
-    wire::{Call, LogEnd, Response},
+    wire::{Call, Handled, LogEnd, Response},
 };
 use crate::transport::{Member, ProtocolVersion};
 
@@ -89,7 +91,7 @@ impl Rounds<'_> {
         let survey = Survey::new(&ends, &replica.peers.linked());
         let target = match &survey {
             Some(survey) if survey.absent.is_empty() => Some(survey.last),
-            _ => end_of_confirmed_leader(replica, &ends).await,
+            _ => end_of_confirmed_leader(replica, &ends, survey.as_ref()).await,
         };
         let gap = if target.is_some() || self.has_skipped { 0 } else { TERM_GAP };
         let target = target.or_else(|| self.wait_or_skip(survey.as_ref()?));
@@ -164,15 +166,36 @@ async fn ask(replica: &Replica, to: Member) -> Option<LogEnd> {
 }
 
 /// Returns the end of the newest leader's log, if a quorum confirms that it still leads.
-async fn end_of_confirmed_leader(replica: &Replica, ends: &Ends) -> Option<Option<RaftLogId>> {
+async fn end_of_confirmed_leader(
+    replica: &Replica,
+    ends: &Ends,
+    survey: Option<&Survey>,
+) -> Option<Option<RaftLogId>> {
     let leaders = ends.iter().filter(|(member, end)| {
         end.vote.committed && end.vote.leader_id.voted_for == member.to_u64()
     });
     let (leader, end) = leaders.max_by_key(|(_, end)| end.vote.leader_id.term)?;
-    let call = replica.peers.call(*leader, replica.shard, &Call::ReadIndex, call_timeout(replica));
+    // With up to three voters, a quorum without this replica has all the others.
+    let may_omit_candidate = replica.recovery.is_asking()
+        && survey.is_some_and(|it| it.voters.len() > 3 && it.voters.contains(&replica.me()));
+    let call = match may_omit_candidate {
+        false => Call::ReadIndex,
+        true if replica.peers.version(*leader) >= ProtocolVersion::V7 => Call::CommitBlank,
+        true => return None,
+    };
+    let call = replica.peers.call(*leader, replica.shard, &call, call_timeout(replica));
     let Ok(Response::ReadIndex(Some(at))) = call.await else { return None };
     // A read index is always in its leader's term.
     (at.leader_id.term == end.vote.leader_id.term).then_some(end.last)
+}
+
+/// Responds to [`Call::CommitBlank`].
+pub(super) async fn commit_blank(replica: &Replica) -> Handled {
+    // Without a quorum, each request would add an entry that cannot commit.
+    let _ = replica.leader_read().await?;
+    replica.prepare_change().await;
+    let written = timeout(call_timeout(replica), replica.raft.write_blank()).await??;
+    Ok(Response::ReadIndex(Some(written.log_id)))
 }
 
 /// Durably moves to the highest term in which this replica may have voted, without voting for

@@ -278,6 +278,9 @@ pub(crate) enum Call {
     LogEndBefore(u64),
     /// Asks for the index that a follower must apply before a read is linearizable.
     ReadIndex,
+    /// Asks a leader to commit a blank entry, and to return its id as a read index. Requires protocol
+    /// version 7.
+    CommitBlank,
     /// Starts or resumes a checkpoint transfer.
     CheckpointBegin {
         vote: RaftVote,
@@ -353,6 +356,7 @@ impl Call {
                 put_varint(&mut out, *term);
             }
             Call::ReadIndex => out.push(4),
+            Call::CommitBlank => out.push(22),
             Call::Digest(request) => request.put(&mut out),
             Call::CheckpointBegin { vote, cut } => {
                 out.push(5);
@@ -403,6 +407,7 @@ impl Call {
             20 => Call::LogEnd,
             21 => Call::LogEndBefore(reader.varint()?),
             4 => Call::ReadIndex,
+            22 => Call::CommitBlank,
             DIGEST => Call::Digest(DigestRequest::read(&mut reader)?),
             5 => Call::CheckpointBegin {
                 vote: read_vote(&mut reader)?,
@@ -614,6 +619,9 @@ mod tests {
         let bytes = Bytes::from_static(&[21, 0xad, 2]);
         assert_eq!(Call::LogEndBefore(301).encode(), bytes);
         assert!(matches!(Call::decode(&bytes), Some(Call::LogEndBefore(301))));
+
+        assert_eq!(Call::CommitBlank.encode(), [22]);
+        assert!(matches!(Call::decode(&Bytes::from_static(&[22])), Some(Call::CommitBlank)));
     }
 
     #[test]

@@ -461,6 +461,30 @@ async fn lost_vote_is_not_given_again() {
     assert!(!is_granted().await && !is_followed().await, "after the recovery");
 }
 
+/// Cause: a quorum that confirmed the leader could still vote for an absent candidate. Consequence:
+/// that candidate won with node 1's lost vote, while node 1 helped the old leader to commit writes.
+/// Fix: the quorum commits an entry that the candidate lacks.
+#[tokio::test(start_paused = true)]
+async fn absent_candidate_cannot_win_with_a_lost_vote() {
+    let (mut nodes, _) = Nodes::new(5, 2).await;
+    let last = nodes.running[&5].replica(SHARD).expect("runs").log.state().last;
+    let votes_for_5 = async |node: &LogJournal| {
+        let request = VoteRequest::new(RaftVote::new(9, member(5).to_u64()), last.map(to_log_id));
+        let replica = node.replica(SHARD).expect("runs");
+        replica.vote_despite_lease(request).await.expect("responds").vote_granted
+    };
+    nodes.kill(5);
+    lock(&nodes.net.cut).insert(member(1));
+    assert!(votes_for_5(&nodes.running[&1]).await);
+    nodes.kill(1);
+    flip(&nodes.disks[&1], last_frame(&nodes.disks[&1], frame::Kind::Vote).end - 2);
+    nodes.start(1).await;
+    nodes.expect(&["a"]).await;
+
+    assert!(nodes.running[&1].group(SHARD).term < Term(9), "the vote is forgotten");
+    assert!(!votes_for_5(&nodes.running[&3]).await, "node 5 has a quorum");
+}
+
 /// Flips each byte of the last group commit, of the mark after it, and of the space after that.
 #[tokio::test(start_paused = true)]
 async fn every_flip_in_the_tail_is_reported_flagged_or_harmless() {
