@@ -179,6 +179,20 @@ pub enum NodeError {
         /// The name of the activity's input.
         activity: String,
     },
+    /// A recorded kind is no longer registered, and a new kind has its events.
+    #[error(
+        "the kind {from:?} seems to be renamed to {to:?}, under which all of its entities would be \
+         empty; restore its `KIND`, or register both kinds and migrate the entities. If the kinds \
+         are unrelated, call `accept_shape({fingerprint:#018x})`"
+    )]
+    RenamedKind {
+        /// The recorded kind.
+        from: String,
+        /// The new kind.
+        to: String,
+        /// The number to pass to [`accept_shape`](crate::NodeBuilder::accept_shape).
+        fingerprint: u64,
+    },
 }
 
 /// Delegates to `Display`, so that `unwrap` and a `main` that returns this error print a readable

@@ -29,7 +29,8 @@ impl NodeBuilder {
     /// once a node has started with it.
     ///
     /// If the error is about a `reply_version` without an upcast, the node starts, and quarantines
-    /// the workflows that hold such replies.
+    /// the workflows that hold such replies. After [`RenamedKind`](crate::NodeError::RenamedKind), it
+    /// starts with the new kind empty.
     pub fn accept_shape(mut self, fingerprint: u64) -> Self {
         self.services.get_mut::<SchemaService>().accepted.insert(fingerprint);
         self

@@ -9,6 +9,7 @@ pub(crate) mod copied;
 mod file;
 mod histories;
 mod multi_site;
+mod renames;
 mod startup;
 pub(crate) mod store;
 mod stored;

@@ -11,7 +11,7 @@ use tokio::{
 };
 
 use super::{
-    histories, multi_site,
+    histories, multi_site, renames,
     store::{self, Append, Read, SHARD},
     usage,
 };
@@ -50,6 +50,8 @@ pub(crate) struct Recorder {
     release: Release,
     /// The subjects whose shape may change in any way, because no data needs the old one.
     unused: BTreeSet<Key>,
+    /// The kinds that may be renamed, because they have no entities.
+    empty_kinds: BTreeSet<String>,
     /// The catalog at startup, with this release's shapes added.
     expected: Catalog,
     /// Whether no shapes were recorded at startup.
@@ -103,10 +105,12 @@ impl Recorder {
             is_first,
             release,
             unused: BTreeSet::new(),
+            empty_kinds: BTreeSet::new(),
             expected: catalog,
         };
         recorder.check_dropped_replies(is_alone).await?;
         recorder.find_unused(is_alone).await;
+        recorder.find_empty_kinds(is_alone).await;
         for entry in recorder.missing(&recorder.expected)? {
             recorder.expected.add(entry);
         }
@@ -157,11 +161,7 @@ impl Recorder {
             if !is_knowable || !matches!(self.expected.judge(shape), Verdict::Incompatible { .. }) {
                 continue;
             }
-            let mut is_current = true;
-            for shard in usage::local_shards(&*self.shared.journal).filter(|_| is_alone) {
-                is_current &= catch_up(&self.shared, shard, LOCAL_TIMEOUT).await;
-            }
-            if is_current
+            if (!is_alone || catch_up(&self.shared).await)
                 && !usage::is_stored(&self.shared, &shape.key).await
                 && !histories::hold(&self.shared, &self.release.shapes, &shape.key, is_alone).await
             {
@@ -175,16 +175,35 @@ impl Recorder {
         }
     }
 
+    /// Finds the renamed kinds that have no entities. Only a node that is alone can know that.
+    async fn find_empty_kinds(&mut self, is_alone: bool) {
+        let renames = renames::find(&self.expected, &self.release.shapes);
+        let old: BTreeSet<_> = renames.iter().map(|it| it.from.to_owned()).collect();
+        if is_alone
+            && !old.is_empty()
+            && catch_up(&self.shared).await
+            && let Ok(found) = usage::kinds(&*self.shared.journal, |it| it.is_superset(&old)).await
+        {
+            self.empty_kinds = &old - &found;
+        }
+    }
+
     /// Returns the entries that the catalog lacks.
     fn missing(&self, catalog: &Catalog) -> Result<Vec<Entry>, NodeError> {
+        let Release { shapes, accepted, .. } = &self.release;
+        if let Some(rename) = renames::find(catalog, shapes).iter().find(|rename| {
+            !self.empty_kinds.contains(rename.from) && !accepted.contains(&rename.fingerprint())
+        }) {
+            return Err(rename.error());
+        }
         let mut entries = Vec::new();
         let mut conflicts = Vec::<SchemaConflict>::new();
-        for shape in &self.release.shapes {
+        for shape in shapes {
             let current = catalog.generation(&shape.key);
             match catalog.judge(shape) {
                 Verdict::Recorded => {}
                 Verdict::Compatible => entries.push(shape.entry(current)),
-                _ if self.release.accepted.contains(&shape.fingerprint()) => {
+                _ if accepted.contains(&shape.fingerprint()) => {
                     entries.push(shape.entry(current));
                 }
                 Verdict::Incompatible { generation, .. } if self.unused.contains(&shape.key) => {
@@ -346,7 +365,12 @@ async fn await_replica(shared: &NodeContext, shard: ShardId) {
     }
 }
 
-/// Waits until the local replica of a shard is up to date. Returns `false` if that fails.
-async fn catch_up(shared: &NodeContext, shard: ShardId, patience: Duration) -> bool {
-    matches!(timeout(patience, shared.journal.barrier(shard)).await, Ok(Ok(_)))
+/// Waits until the local replicas are up to date. Returns `false` if that fails.
+async fn catch_up(shared: &NodeContext) -> bool {
+    for shard in usage::local_shards(&*shared.journal) {
+        if !matches!(timeout(LOCAL_TIMEOUT, shared.journal.barrier(shard)).await, Ok(Ok(_))) {
+            return false;
+        }
+    }
+    true
 }
