@@ -219,8 +219,8 @@ impl Admin {
         Ok(self.0.backups.prepare(builder)?)
     }
 
-    /// Returns the restorer that `backup.restore_if_empty` asks for. An application that starts the
-    /// cluster itself passes it to
+    /// Returns the restorer that restores or refuses an empty node, as `backup.restore_if_empty`
+    /// says. An application that starts the cluster itself passes it to
     /// [`Cluster::start_or_restore`](duractor::cluster::Cluster::start_or_restore).
     ///
     /// # Errors

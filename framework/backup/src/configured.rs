@@ -89,19 +89,27 @@ impl BackupSetup {
     }
 
     /// Returns the restorer that `backup.restore_if_empty` asks for, to pass to
-    /// [`Cluster::start_or_restore`](duractor::cluster::Cluster::start_or_restore).
+    /// [`Cluster::start_or_restore`](duractor::cluster::Cluster::start_or_restore). Without that
+    /// setting, it [refuses to begin without data](Location::refuse_if_empty), unless there are other sites.
     ///
     /// # Errors
     ///
     /// Fails if the configured encryption key cannot be loaded.
     pub fn restorer(&self) -> Result<Option<Arc<dyn Restorer>>, BackupError> {
         let settings = &self.config.backup;
-        let Some(mut location) = self.location.clone().filter(|_| settings.restore_if_empty) else {
+        let site = &self.config.site;
+        // An empty site follows its primary, if there is one.
+        let is_needed =
+            settings.restore_if_empty || site.follow.is_empty() && site.peers.is_empty();
+        let Some(mut location) = self.location.clone().filter(|_| is_needed) else {
             return Ok(None);
         };
         location.keyring = self.config.encryption.keyring(&location.env).map_err(|source| {
             BackupError::Encryption { object: location.name().to_owned(), source }
         })?;
+        if !settings.restore_if_empty {
+            return Ok(Some(location.refuse_if_empty()));
+        }
         let restore = location.restore(Target::Latest).paused(settings.restore_paused);
         let restore = restore.segment_bytes(self.config.log_config().segment_bytes);
         Ok(Some(Arc::new(restore)))

@@ -33,5 +33,7 @@ duractor_journal::planted_bugs! {
         TierUnverified,
         /// Two mirrors can be used only together.
         MirrorsNeedBoth,
+        /// A copy of a stopped node continues its original's backups.
+        CopyContinuesBackups,
     }
 }

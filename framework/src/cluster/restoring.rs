@@ -48,6 +48,13 @@ pub trait Restorer: Send + Sync + 'static {
         drop((config, env));
         Box::pin(future::err("this restorer cannot write to the database of journal.url".into()))
     }
+
+    /// Returns whether this restorer only looks for a backup. Both methods then write nothing and
+    /// return whether there is one, in which case the node refuses to begin without data. Defaults
+    /// to `false`.
+    fn only_checks(&self) -> bool {
+        false
+    }
 }
 
 /// Runs the restorer if the directory has no complete data. Returns the number of shards if the
@@ -55,13 +62,21 @@ pub trait Restorer: Send + Sync + 'static {
 ///
 /// # Errors
 ///
-/// Fails if the restorer does, or if the directory is left with an unfinished restore.
+/// Fails if the restorer does, if it only checks and finds a backup, or if the directory is left with
+/// an unfinished restore.
 pub(crate) async fn restore_if_empty(
     dir: &Path,
     env: &Env,
     restorer: Option<&dyn Restorer>,
 ) -> Result<Option<u16>, RestoreError> {
     let mut contents = Contents::of(dir, env).await?;
+    if let (Some(check), Contents::Nothing) = (restorer.filter(|it| it.only_checks()), &contents)
+        && let Ok(true) = check.restore(dir.to_owned(), env.clone()).await
+    {
+        let dir = std::path::absolute(dir).unwrap_or(dir.to_owned());
+        return Err(RestoreError::DirectoryIsEmpty { dir });
+    }
+    let restorer = restorer.filter(|it| !it.only_checks());
     if let (Some(restorer), Contents::Nothing | Contents::Unfinished(_)) = (restorer, &contents) {
         let restored = restorer.restore(dir.to_owned(), env.clone()).await;
         let restored = restored.map_err(|it| RestoreError::Failed { reason: it.to_string() })?;
@@ -100,7 +115,7 @@ impl ClusterComponents {
                 Contents::Data | Contents::Restored(_) => false,
             };
             let restorer = restorer.filter(|_| may_restore);
-            if restorer.is_some() {
+            if restorer.is_some_and(|it| !it.only_checks()) {
                 self.expect_first_node()?;
                 self.expect_no_cluster(Intent::Bootstrap).await?;
             }
@@ -125,6 +140,26 @@ impl ClusterComponents {
         }
         self.write_identity(&identity).await?;
         Ok(identity)
+    }
+
+    /// Fails if the database has no cluster although there is a backup.
+    pub(super) async fn expect_no_backup(
+        &self,
+        backend: &dyn Backend,
+        check: &dyn Restorer,
+    ) -> Result<(), RestoreError> {
+        let is_empty = async || {
+            let contents = backend.contents(self.config.backend_settings(), self.env.clone());
+            matches!(contents.await, Ok(StorageContents::Nothing))
+        };
+        // Another node may have formed the cluster and taken its first backup in the meantime.
+        if is_empty().await
+            && let Ok(true) = check.restore_database(self.config.clone(), self.env.clone()).await
+            && is_empty().await
+        {
+            return Err(RestoreError::SchemaIsEmpty { schema: self.config.journal.schema.clone() });
+        }
+        Ok(())
     }
 
     /// Runs the restorer if the database has no cluster. All nodes may try this at once; one of

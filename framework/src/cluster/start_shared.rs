@@ -41,7 +41,7 @@ impl ClusterComponents {
             let path = "journal.url".into();
             return Err(JournalError::Incompatible { path, reason: reason.into() }.into());
         }
-        if let Some(restorer) = restorer {
+        if let Some(restorer) = restorer.filter(|it| !it.only_checks()) {
             self.restore_database_if_empty(backend, restorer).await?;
         }
         let used = self.blocking(|disk, dir| Ok(UsedDatabase::read(disk, dir))).await?;
@@ -53,6 +53,9 @@ impl ClusterComponents {
                 backend.contents(settings.clone(), self.env.clone()).await
         {
             expected.check(None, &self.config.node.data_dir)?;
+        }
+        if let Some(check) = restorer.filter(|it| it.only_checks()) {
+            self.expect_no_backup(backend, check).await?;
         }
         let storage = backend.open(settings, self.env.clone()).await?;
         let close = || {

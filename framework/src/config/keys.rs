@@ -393,6 +393,7 @@ pub const KEYS: &[Key] = &[
         Number(0, 1 << 30),
         "Objects that such a pass reads each minute; 0 for no limit",
     ),
+    key("backup.detect_copies", "true", Switch, "Whether a copied directory needs a take-over"),
     key("admin.listen", "", Address, "Address of the admin API, the dashboard and the metrics"),
     key("admin.token", "", Path, "A bearer token with all rights"),
     key("admin.users_file", "", Path, "TOML file with the users of the admin API and their roles"),

@@ -176,6 +176,7 @@ pub(super) async fn assemble(
     let started = start_services(&mut services, &startup, &root).await;
     let node = Node {
         shared,
+        dir: startup.dir.into(),
         kinds,
         all,
         metrics,

@@ -206,11 +206,15 @@ impl NodeBuilder {
     /// empty or holds an unfinished restore, and it is standalone, bootstraps a cluster, or forms
     /// one under `cluster.bootstrap_expect`. Nothing is restored if the node has data or finds a
     /// running cluster. The start fails if the restorer does. With `journal.url`, it runs if the
-    /// database has no cluster.
+    /// database has no cluster. A restorer that [only checks](Restorer::only_checks) does not replace
+    /// an earlier one.
     ///
     /// This has no effect together with [`journal`](Self::journal) or [`cluster`](Self::cluster).
     /// Pass the restorer to [`Cluster::start_or_restore`] instead.
     pub fn restore_if_empty(self, restorer: Arc<dyn Restorer>) -> Self {
+        if restorer.only_checks() && self.restorer.is_some() {
+            return self;
+        }
         Self { restorer: Some(restorer), ..self }
     }
 

@@ -26,7 +26,7 @@ pub(crate) mod tenant;
 
 pub use builder::NodeBuilder;
 
-use std::{sync::Arc, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use duractor_journal::{ShardId, Tenant, wait::Boxed};
 use tokio::time::Instant;
@@ -87,6 +87,7 @@ use crate::{
 #[derive(Clone)]
 pub struct Node {
     shared: Arc<NodeContext>,
+    dir: Arc<Path>,
     kinds: Arc<Kinds>,
     all: AllKinds,
     metrics: Arc<Metrics>,
@@ -169,7 +170,7 @@ impl Node {
     }
 
     /// Returns the shapes that the cluster has recorded, according to this node's replica. They
-    /// render stored events, states and replies as JSON.
+    /// render stored events, states and replies as JSON, without the application's code.
     ///
     /// # Errors
     ///

@@ -1,6 +1,7 @@
 //! Access to a node's parts and lifecycle, for tools that run beside it.
 
 use std::{
+    path::Path,
     sync::{Arc, OnceLock, Weak, atomic::Ordering::SeqCst},
     time::Duration,
 };
@@ -130,6 +131,12 @@ impl Node {
     #[must_use]
     pub fn encryption_status(&self) -> EncryptionStatus {
         EncryptionStatus::of(&self.shared)
+    }
+
+    /// Returns the node's data directory.
+    #[must_use]
+    pub fn data_dir(&self) -> &Path {
+        &self.dir
     }
 
     /// Returns the node's injected dependencies.

@@ -86,6 +86,13 @@ pub trait Disk: Send + Sync + 'static {
         let _ = dir;
         Err(io::ErrorKind::Unsupported.into())
     }
+
+    /// Like [`volume`](Self::volume), but returns `None` if in doubt, so that a different number
+    /// always means another volume. Defaults to `None`.
+    fn lasting_volume(&self, dir: &Path) -> Option<u64> {
+        let _ = dir;
+        None
+    }
 }
 
 /// Creates a directory and its missing parents so that they survive a crash.

@@ -90,6 +90,10 @@ impl Disk for StdDisk {
         super::volume::of(dir)
     }
 
+    fn lasting_volume(&self, dir: &Path) -> Option<u64> {
+        super::volume::lasting(dir)
+    }
+
     fn allow_open_files(&self) {
         use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
         /// A lower limit triggers a warning. A 1 TB log has about this many files.

@@ -4,9 +4,13 @@
 //! and device name. Only a disk's world-wide id differs and also survives a reboot or a move to
 //! another machine. Without such an id, a volume is recognized only while it stays attached.
 
-use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
+use std::{
+    fs, io,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+};
 
-use rustix::fs::{major, minor, statvfs};
+use rustix::fs::{Dev, major, minor, statvfs};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The kinds of ids that are unique, of which the last is Amazon's. Hypervisors derive others from a
@@ -14,8 +18,7 @@ use xxhash_rust::xxh3::xxh3_64;
 const UNIQUE: [&str; 4] = ["naa.", "eui.", "uuid.", "nvme.1d0f-"];
 
 pub(super) fn of(dir: &Path) -> io::Result<u64> {
-    let number = fs::metadata(dir)?.dev() as rustix::fs::Dev;
-    let device = Path::new("/sys/dev/block").join(format!("{}:{}", major(number), minor(number)));
+    let (number, device) = device(dir)?;
     let name = match world_wide_id(&device) {
         Some(id) => id,
         None => {
@@ -26,6 +29,16 @@ pub(super) fn of(dir: &Path) -> io::Result<u64> {
         }
     };
     Ok(xxh3_64(name.as_bytes()))
+}
+
+pub(super) fn lasting(dir: &Path) -> Option<u64> {
+    Some(xxh3_64(world_wide_id(&device(dir).ok()?.1)?.as_bytes()))
+}
+
+/// Returns the number of a directory's device, and its path in sysfs.
+fn device(dir: &Path) -> io::Result<(Dev, PathBuf)> {
+    let number = fs::metadata(dir)?.dev() as Dev;
+    Ok((number, format!("/sys/dev/block/{}:{}", major(number), minor(number)).into()))
 }
 
 fn read(dir: &Path, name: &str) -> Option<String> {

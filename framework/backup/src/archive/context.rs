@@ -29,6 +29,8 @@ pub(super) struct Context {
     state: Mutex<State>,
     /// Locked while the head is written, so that the writes stay in order.
     head: tokio::sync::Mutex<()>,
+    /// Locked while the node records its [origin](super::origin).
+    pub(super) origin: tokio::sync::Mutex<()>,
     /// Notified after every change of the state, or of the leader's [session](super::session).
     pub(super) changed: Notify,
 }
@@ -39,6 +41,8 @@ pub(super) struct State {
     pub(super) leads: bool,
     /// Whether it has written a manifest, and no other writer has since.
     pub(super) writes: bool,
+    /// Whether this node has ever seen its cluster write to the location.
+    pub(super) is_backed_up: bool,
     /// The leader's status, without the problems if this node is the leader.
     pub(super) status: BackupStatus,
     pub(super) problems: Problems,
@@ -62,8 +66,8 @@ impl Context {
         let state = Mutex::default();
         let changed = Notify::new();
         let holder = Holder::start(&node);
-        let head = tokio::sync::Mutex::default();
-        Arc::new(Self { holder, node, location, settings, started, state, head, changed })
+        let (head, origin) = Default::default();
+        Arc::new(Self { holder, node, location, settings, started, state, head, origin, changed })
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {

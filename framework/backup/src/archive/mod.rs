@@ -8,6 +8,7 @@ mod copy;
 mod erase;
 mod full;
 mod health;
+mod origin;
 mod scrub;
 mod session;
 mod status;
@@ -27,7 +28,7 @@ use tokio::time::{Instant, sleep, timeout};
 pub use self::status::{BackupStatus, FullProgress};
 use self::{
     chain::Chain,
-    claim::{HEARTBEAT, Identity},
+    claim::{Claim, HEARTBEAT, Identity},
     context::Context,
     session::Session,
     status::{Activity, Problems},
@@ -52,6 +53,19 @@ const PROBLEM_TIMEOUT: Duration = Duration::from_secs(20);
 /// A node's part in the cluster's continuous backup. Cheap to clone.
 ///
 /// Start it on every node. It runs until the node has stopped, also if this handle is dropped.
+///
+/// # Examples
+///
+/// ```no_run
+/// use duractor::{Env, Node, config::BackupSection};
+/// use duractor_backup::{Backup, BackupError, Location};
+///
+/// async fn back_up(node: &Node) -> Result<(), BackupError> {
+///     let location = Location::open("s3://my-bucket/orders", node.keyring(), Env::production())?;
+///     Backup::start(node, location, &BackupSection::default()).create().await?;
+///     Ok(())
+/// }
+/// ```
 #[derive(Clone)]
 pub struct Backup(Arc<Context>);
 
@@ -69,6 +83,8 @@ impl Backup {
         let context = Context::new(node.clone(), location, settings.clone());
         context.serve::<copy::CopyStep, _>();
         context.serve::<Request, _>();
+        context.serve::<origin::AskOrigin, _>();
+        context.serve::<origin::Vouch, _>();
         let backup = Self(context);
         let hooks = Arc::new(backup.clone());
         node.attach_backup(Arc::<Self>::downgrade(&hooks));
@@ -77,6 +93,7 @@ impl Backup {
                 biased;
                 () = hooks.0.node.stopped() => {}
                 () = hooks.follow_leader() => {}
+                () = hooks.record_origin() => {}
                 () = lead_when_elected(&hooks.0) => {}
             }
         }));
@@ -201,6 +218,7 @@ impl Backup {
     async fn follow_leader(&self) {
         loop {
             if let Ok(status) = self.status().await {
+                self.0.change(|state| state.is_backed_up |= status.active);
                 let mut state = self.0.state();
                 if !state.leads && !status.catalog.ranges.is_empty() {
                     state.status = BackupStatus { running: None, problems: Vec::new(), ..status };
@@ -208,6 +226,16 @@ impl Backup {
             }
             sleep(HEARTBEAT).await;
         }
+    }
+
+    /// Records this node's directory as soon as its cluster writes to the location.
+    async fn record_origin(&self) {
+        let context = &self.0;
+        context.until(|| context.state().is_backed_up.then_some(())).await;
+        while !origin::record(context).await {
+            sleep(HEARTBEAT).await;
+        }
+        pending().await
     }
 }
 
@@ -226,6 +254,7 @@ impl BackupHooks for Backup {
 
     fn before_shutdown(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
+            origin::vouch(&self.0).await;
             let is_working = {
                 let state = self.0.state();
                 state.problems.is_archiving() && self.0.node.leader().is_leader()
@@ -340,6 +369,9 @@ async fn write_location(
     };
     let take_over = std::mem::take(&mut context.state().take_over);
     let claim = identity.claim(&latest, context.now(), take_over).await?;
+    if claim != Claim::Fresh && !take_over {
+        origin::check(context).await?;
+    }
     let had_loss = latest.loss.is_some();
     if let Some(loss) = latest.loss.take() {
         context.note::<()>(Activity::Damage, Err(loss));
@@ -352,7 +384,9 @@ async fn write_location(
     let started = async {
         context.until(|| session.work().last.as_ref().map(drop)).await;
         // A permission that was not needed must not apply to a later conflict.
-        context.change(|state| (state.writes, state.take_over) = (true, false));
+        context.change(|state| {
+            (state.writes, state.is_backed_up, state.take_over) = (true, true, false);
+        });
         context.state().problems.restart();
         tracing::info!(location = context.location.name(), "continuous backup is running");
         if had_loss {

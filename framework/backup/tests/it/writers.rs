@@ -2,11 +2,13 @@
 
 use std::time::SystemTime;
 
-use duractor::Clock;
+use duractor::{Clock, encryption::Keyring};
+use duractor_backup::{Backup, Location};
 
 use crate::{
     format::{golden, save},
     prelude::*,
+    privacy::master_key,
 };
 
 /// A clock that is a minute ahead, so that earlier writers seem to have been silent.
@@ -68,12 +70,118 @@ async fn old_copy_of_a_running_node_writes_nothing_until_it_takes_over() {
     }
 }
 
+fn record(site: &Site, dir: &str) -> Option<Vec<u8>> {
+    fs::read(site.path(dir).join("log/BACKUP")).ok()
+}
+
+/// Backs up a node with one note, stops it, and copies its directory.
+async fn copy_stopped(site: &Site) {
+    let node = site.node("original").await;
+    note::<PRIVATE>(&node, "a", "live").await;
+    site.back_up(&node).create().await.unwrap();
+    eventually(async || record(site, "original").is_some()).await;
+    node.shutdown().await;
+    copy_dir(&site.path("original"), &site.path("copy"));
+}
+
+/// The copy had every receipt, so it took the location, and its erasures reached the backups.
+#[tokio::test]
+async fn copy_of_a_stopped_node_leaves_its_backups_alone() {
+    let site = Site::new();
+    copy_stopped(&site).await;
+    let before = site.store.objects().clone();
+    let node = site.node("copy").await;
+    let backup = site.back_up(&node);
+    node.erase(&EntityId::new("private", "a").unwrap()).await.unwrap();
+    wait_for_problem(&backup, "runs from a copy").await;
+    node.shutdown().await;
+
+    // Backups of its own do not make it the original.
+    let node = site.node("copy").await;
+    let own = Location::new("own", Site::new().remote(), None, Env::production());
+    Backup::start(&node, own, &site.settings).create().await.unwrap();
+    eventually(async || record(&site, "copy") != record(&site, "original")).await;
+    node.shutdown().await;
+    let node = site.node("copy").await;
+    wait_for_problem(&site.back_up(&node), "runs from a copy").await;
+    node.shutdown().await;
+    assert!(*site.store.objects() == before);
+
+    let node = site.node("original").await;
+    site.back_up(&node).flush().await.unwrap();
+    node.shutdown().await;
+    let node = site.restored(Target::Latest, "restored").await;
+    assert_eq!(note::<PRIVATE>(&node, "a", "").await, ["live"]);
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn moved_directory_needs_one_take_over_or_the_setting() {
+    for is_detected in [true, false] {
+        let mut site = Site::new();
+        site.settings.detect_copies = is_detected;
+        copy_stopped(&site).await;
+        let node = site.node("copy").await;
+        let backup = site.back_up(&node);
+        if is_detected {
+            wait_for_problem(&backup, "runs from a copy").await;
+            backup.take_over().await.unwrap();
+        }
+        eventually(async || record(&site, "copy") != record(&site, "original")).await;
+        node.shutdown().await;
+
+        site.settings.detect_copies = true;
+        let node = site.node("copy").await;
+        let backup = site.back_up(&node);
+        eventually(async || backup.status().await.unwrap().active).await;
+        node.shutdown().await;
+    }
+}
+
+/// A node that was started from the wrong directory served empty entities, and executed requests again.
+#[tokio::test]
+async fn empty_directory_is_refused_while_the_location_has_backups() {
+    let site = Site::new();
+    let start =
+        |name| site.builder(name).restore_if_empty(site.location().refuse_if_empty()).start();
+    let node = start("data").await.unwrap();
+    note::<KEPT>(&node, "a", "live").await;
+    site.back_up(&node).create().await.unwrap();
+    node.shutdown().await;
+
+    let error = start("wrong").await.err().expect("a refusal").to_string();
+    assert!(error.contains("wrong has no data, but backup.url has backups"), "{error}");
+    assert!(!site.path("wrong").exists());
+    start("data").await.unwrap().shutdown().await;
+
+    let restore = Arc::new(site.location().restore(Target::Latest));
+    let builder = site.builder("restored").restore_if_empty(restore);
+    let node = builder.restore_if_empty(site.location().refuse_if_empty()).start().await.unwrap();
+    assert_eq!(note::<KEPT>(&node, "a", "").await, ["live"]);
+    node.shutdown().await;
+
+    site.link.lock().unwrap().is_down = true;
+    start("unchecked").await.unwrap().shutdown().await;
+}
+
+#[tokio::test]
+async fn empty_directory_is_refused_without_the_key_of_the_backups() {
+    let mut site = Site::new();
+    site.keyring = Some(Keyring::new(master_key(1), &Env::production()).unwrap());
+    copy_stopped(&site).await;
+    site.keyring = None;
+    let builder = site.builder("empty").restore_if_empty(site.location().refuse_if_empty());
+    let error = builder.start().await.err().expect("a refusal").to_string();
+    assert!(error.contains("backup.url has backups"), "{error}");
+}
+
 #[cfg(feature = "planted")]
 #[tokio::test]
 async fn verify_finds_a_mixed_history() {
     use duractor_backup::planted::{Bug, plant};
 
-    let site = Site::new();
+    let mut site = Site::new();
+    site.settings.detect_copies = false;
     let (node, _) = rolled_back(&site).await;
     plant(Some(Bug::UnprovenHistory));
     site.back_up(&node).flush().await.unwrap();

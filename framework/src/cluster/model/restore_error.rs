@@ -122,6 +122,26 @@ pub enum RestoreError {
         /// The node that responded.
         peer: String,
     },
+    /// The node would begin a new history in an empty directory, although its cluster has backups.
+    #[error(
+        "{} has no data, but backup.url has backups, so this node would begin a second history; \
+         check node.data_dir, join the cluster if it still runs, or restore with `duractor restore` \
+         or backup.restore_if_empty. To begin without data, choose an empty backup.url", .dir.display()
+    )]
+    DirectoryIsEmpty {
+        /// The data directory.
+        dir: PathBuf,
+    },
+    /// Like [`DirectoryIsEmpty`](Self::DirectoryIsEmpty), for the database of `journal.url`.
+    #[error(
+        "the schema {schema:?} has no cluster, but backup.url has backups, so this node would begin \
+         a second history; check journal.url and journal.schema, or set backup.restore_if_empty. To \
+         begin without data, choose an empty backup.url"
+    )]
+    SchemaIsEmpty {
+        /// The value of `journal.schema`.
+        schema: String,
+    },
 }
 
 /// Delegates to `Display`, so that `unwrap` and a `main` that returns this error print a readable

@@ -7,6 +7,7 @@
 //! SCRUB                         how far the scrub has got (see `progress`); optional
 //! TIER                          the location of tiered history (see `tier`); optional
 //! PEERS                         the framework's counters, by which it detects an old copy
+//! BACKUP                        the identity of the directory that is backed up; optional
 //! WITNESS                       the framework's claim to continue without its second node
 //! 0000000000000007.log          segment 7: frames in write order
 //! 0000000000000001-0000000000000006.g2.sealed

@@ -65,6 +65,8 @@ bugs! {
         PauseOutlastsLapse = "pause-outlasts-lapse", plants node_defect::PauseOutlastsLapse;
         /// A node takes over however long it was cut off from the witness.
         SeatNeverExpires = "seat-never-expires", plants node_defect::SeatNeverExpires;
+        /// A copy of a stopped node continues its original's backups.
+        CopyContinuesBackups = "copy-continues-backups", plants backup::CopyContinuesBackups;
     }
     const ALL: &[Self];
 }
@@ -77,6 +79,7 @@ impl Defect {
             Self::CancelledWaitAcknowledged => (&[Postgres], "commits_cancelled"),
             Self::RestoreUnnoticed => (&[Postgres], "database_restored"),
             Self::UnprovenHistory => (&[Backups], "old_directory"),
+            Self::CopyContinuesBackups => (&[Backups], "copy_with_backup_url"),
             Self::ServesUnasked => (&[Sites], "former_primary_restarted"),
             Self::FollowsRollback => (&[Sites], "old_directory"),
             Self::OldCopyAccepted => (&[], "old_replica"),

@@ -379,6 +379,10 @@ impl Disk for SimDisk {
         self.now().volume(dir)
     }
 
+    fn lasting_volume(&self, dir: &Path) -> Option<u64> {
+        self.now().lasting_volume(dir)
+    }
+
     fn identity(&self, dir: &Path) -> io::Result<u64> {
         self.now().identity(dir)
     }

@@ -69,6 +69,10 @@ impl Disk for Mount {
         Ok(self.shared.lock().volume)
     }
 
+    fn lasting_volume(&self, dir: &Path) -> Option<u64> {
+        self.volume(dir).ok()
+    }
+
     fn identity(&self, _: &Path) -> io::Result<u64> {
         Ok(self.shared.lock().identity)
     }

@@ -1,6 +1,7 @@
 //! Tests that need another program, such as Prometheus or Chromium. They are ignored by default.
 //! `.ci/servers` installs the programs and runs them, and they fail if a program is missing.
 
+mod backups;
 #[path = "../../../../../framework/admin/tests/it/billing.rs"]
 mod billing;
 mod dashboard;

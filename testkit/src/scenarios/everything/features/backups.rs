@@ -106,11 +106,14 @@ impl Feature for Backups {
 
     fn mistakes<'a>(&'a self, swarm: &'a Swarm, rng: Rng) -> Vec<Mistake<'a>> {
         let world = swarm.primary();
+        // A copy in a scratch layout could read neither tiered events nor a site's role.
+        let is_alone = world.is_standalone() && !swarm.has(Name::Sites) && !swarm.has(Name::Tier);
         vec![
             mistake("location_emptied", true, damage(swarm, true, rng.clone())),
             mistake("backup_object_damaged", true, damage(swarm, false, rng.clone())),
             mistake("store_down_during_rewrite", true, rewrite_in_outage(swarm, rng.clone())),
-            mistake("test_copy_with_backup_url", true, start_test_copy(swarm, rng)),
+            mistake("test_copy_with_backup_url", true, start_test_copy(swarm, rng.clone())),
+            mistake("copy_with_backup_url", is_alone, start_copy(swarm, rng)),
             mistake("no_archiver", world.is_standalone(), omit_archiver(swarm)),
         ]
     }
@@ -197,6 +200,30 @@ async fn start_test_copy(swarm: &Swarm, mut rng: Rng) -> Checked {
     world.resume().await?;
     let create = async || restoring::ask_archiver(&world, async |it| it.create().await).await;
     world.eventually("a full backup", create).await?;
+    Archive::check_healthy(swarm, &mut rng).await.map(drop)
+}
+
+/// Stops a standalone node, and starts a copy of its directory with its location. The copy must leave
+/// the backups alone, and the original must carry on without an operator.
+async fn start_copy(swarm: &Swarm, mut rng: Rng) -> Checked {
+    let world = swarm.primary();
+    restoring::archived(swarm, false, &mut rng).await?;
+    world.halt();
+    let mut layout = Layout { bucket: world.bucket(), ..swarm.scratch_layout() };
+    layout.features.insert(Name::Backups);
+    layout.shards = world.layout().shards;
+    let copy = swarm.add_world(layout, &mut rng);
+    let disk = world.place(FIRST).sim().disk().clone();
+    let copied = if rng.chance(0.5) { disk.clone_volume() } else { disk.copy_files() };
+    copy.place(FIRST).put_back(&copied);
+    copy.resume().await?;
+    wait(3_000).await;
+    let status = async || restoring::ask_archiver(&copy, async |it| it.status().await).await;
+    if copy.eventually("the copy's status", status).await?.active {
+        return violated("S: a copy of a stopped node continues its backups");
+    }
+    copy.finish().await;
+    world.resume().await?;
     Archive::check_healthy(swarm, &mut rng).await.map(drop)
 }
 
