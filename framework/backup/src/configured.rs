@@ -90,7 +90,8 @@ impl BackupSetup {
 
     /// Returns the restorer that `backup.restore_if_empty` asks for, to pass to
     /// [`Cluster::start_or_restore`](duractor::cluster::Cluster::start_or_restore). Without that
-    /// setting, it [refuses to begin without data](Location::refuse_if_empty), unless there are other sites.
+    /// setting, it [refuses to begin without data](Location::refuse_if_empty), unless there are
+    /// other sites.
     ///
     /// # Errors
     ///

@@ -37,6 +37,13 @@ impl Feature for Backups {
         layout.config.insert("backup.url", "file:///simulated".into());
     }
 
+    fn register(&self, world: &World, process: &Process, builder: NodeBuilder) -> NodeBuilder {
+        let has_sites = world.layout().features.contains(&Name::Sites);
+        let Some(bucket) = world.bucket().filter(|_| !has_sites) else { return builder };
+        let location = bucket.for_tool(world.place(process.node).sim().env());
+        builder.restore_if_empty(location.refuse_if_empty())
+    }
+
     fn started(&self, world: &Arc<World>, process: &Arc<Process>, node: &Node) {
         if let Some(bucket) = world.bucket() {
             let location = bucket.for_node(process, node);
@@ -203,8 +210,8 @@ async fn start_test_copy(swarm: &Swarm, mut rng: Rng) -> Checked {
     Archive::check_healthy(swarm, &mut rng).await.map(drop)
 }
 
-/// Stops a standalone node, and starts a copy of its directory with its location. The copy must leave
-/// the backups alone, and the original must carry on without an operator.
+/// Stops a standalone node, and starts an empty directory and then a copy with its location. Both must
+/// leave the backups alone, and the original must carry on without an operator.
 async fn start_copy(swarm: &Swarm, mut rng: Rng) -> Checked {
     let world = swarm.primary();
     restoring::archived(swarm, false, &mut rng).await?;
@@ -213,6 +220,10 @@ async fn start_copy(swarm: &Swarm, mut rng: Rng) -> Checked {
     layout.features.insert(Name::Backups);
     layout.shards = world.layout().shards;
     let copy = swarm.add_world(layout, &mut rng);
+    if copy.try_start().await?.is_none() {
+        return violated("S: a node started empty although its location has backups");
+    }
+    copy.halt();
     let disk = world.place(FIRST).sim().disk().clone();
     let copied = if rng.chance(0.5) { disk.clone_volume() } else { disk.copy_files() };
     copy.place(FIRST).put_back(&copied);
