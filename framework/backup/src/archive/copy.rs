@@ -46,6 +46,9 @@ pub(super) struct Copied {
     /// Whether there is an erasure after the cut.
     #[serde(default)]
     pub(super) hides_events: bool,
+    /// The redundant locations that may lack the object, with one bit for each.
+    #[serde(default)]
+    pub(super) lacking: u16,
 }
 
 impl NodeQuery for CopyStep {
@@ -81,6 +84,7 @@ impl Call<Copied> for CopyStep {
                 erased,
                 keys_used: false,
                 hides_events,
+                lacking: 0,
             });
         }
 
@@ -99,8 +103,9 @@ impl Call<Copied> for CopyStep {
         let size = contents.len() as u64;
         context.location.put(&name, contents).await?;
         context.state().uploaded += size;
+        let lacking = context.location.redundant.as_ref().map_or(0, |it| it.take_lacking(&name));
         let object = Some(ObjectRef { name, bytes: size, events, deletions });
-        Ok(Copied { tasks, object, bytes, erased, keys_used, hides_events })
+        Ok(Copied { tasks, object, bytes, erased, keys_used, hides_events, lacking })
     }
 }
 

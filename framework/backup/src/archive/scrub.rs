@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{claim::HEARTBEAT, session::Session, status::Activity};
 use crate::{
@@ -97,7 +97,12 @@ impl Session {
                 Err(error) => scrub.publish(0, Some(error.0)),
             }
             let is_intact = context.state().status.spare_locations == Some(store.parity());
-            sleep(if is_intact { context.watch_interval() } else { HEARTBEAT }).await;
+            if is_intact {
+                let found = context.until(|| store.has_findings().then_some(()));
+                let _ = timeout(context.watch_interval(), found).await;
+            } else {
+                sleep(HEARTBEAT).await;
+            }
         }
     }
 }
@@ -134,7 +139,7 @@ impl Scrub<'_> {
         Ok(has_more)
     }
 
-    /// Finds the missing fragments, which includes those that other nodes failed to upload.
+    /// Finds the missing fragments, including those that a node on an earlier release has left out.
     async fn survey(&mut self) -> Result<(), StoreError> {
         let began = Instant::now();
         let (last, running) = {

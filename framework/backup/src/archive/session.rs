@@ -218,6 +218,10 @@ impl Session {
 
             for step in join_all(steps).await {
                 let Ok(copied) = step.map_err(|error| outcome = Err(error)) else { continue };
+                if let (Some(store), Some(object)) = (&context.location.redundant, &copied.object) {
+                    store.note_lacking(&object.name, copied.lacking);
+                    context.changed.notify_waiters();
+                }
                 let mut work = self.work();
                 // A full backup also reports erasures that were archived long ago. A new one
                 // destroys its key in the next manifest, whose cut may precede it.

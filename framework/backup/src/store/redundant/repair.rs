@@ -99,6 +99,18 @@ impl Redundant {
         self.findings().note(name, lacking & !skipped, skipped, MAX_NOTED);
     }
 
+    /// Returns the locations that may lack an object which this process has just written.
+    pub(crate) fn take_lacking(&self, name: &str) -> Set {
+        let skipped = self.locations.skipped();
+        self.findings().take(name) | skipped
+    }
+
+    /// Notes what [`take_lacking`](Self::take_lacking) has returned, possibly in another process.
+    pub(crate) fn note_lacking(&self, name: &str, lacking: Set) {
+        let skipped = self.locations.skipped();
+        self.findings().note(name, lacking & !skipped, Set::MAX, MAX_NOTED);
+    }
+
     pub(crate) fn has_findings(&self) -> bool {
         !self.findings().0.is_empty()
     }

@@ -250,6 +250,11 @@ impl Locations {
         }
     }
 
+    /// Returns the locations that the last roster leaves out.
+    pub(super) fn skipped(&self) -> Set {
+        self.state().roster.as_ref().map_or(0, Roster::unusable)
+    }
+
     /// Takes a new roster. Fails if too few locations can be used to tell what the archive has.
     pub(super) async fn read_marks(&self) -> Answer<Roster> {
         let roster = self.seat_all().await;

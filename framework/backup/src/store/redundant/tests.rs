@@ -446,3 +446,21 @@ async fn read_during_which_the_locations_are_emptied_does_not_restore_the_object
         assert!(!(0..6).any(|at| archive.has(at, NAMES[1])), "seed {seed}");
     }
 }
+
+/// The leader reported two spare locations for an object that another node had written to five.
+#[tokio::test(start_paused = true)]
+async fn location_that_only_the_writer_skips_is_repaired_without_a_listing() {
+    let archive = Archive::new(6, 2, 0);
+    let (leader, writer) = (archive.client(), archive.client());
+    leader.init().await.unwrap();
+    archive.cut(&[5], Link::Down);
+    writer.inspect().await.unwrap();
+    archive.cut(&[], Link::Up);
+    writer.put("data/1", "contents".into()).await.unwrap();
+    assert!(!archive.has(5, "data/1"));
+
+    leader.note_lacking("data/1", writer.take_lacking("data/1"));
+    assert_eq!(leader.redundancy().await.unwrap().spare_locations, 1);
+    leader.repair_next(&|_| true, &mut Stalled::default()).await.unwrap();
+    assert!(archive.has(5, "data/1") && !leader.has_findings());
+}
