@@ -310,6 +310,10 @@ pub mod __private {
 
 // For Duractor's other crates.
 #[doc(hidden)]
+pub mod data_files {
+    pub use crate::cluster::data_dir::files::{parse_format, read_file, write_atomically};
+}
+#[doc(hidden)]
 pub use runtime::backup_hooks::{
     BackupHooks, BackupReadings, sessions_entity as backup_sessions_entity,
 };

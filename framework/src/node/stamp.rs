@@ -27,10 +27,7 @@ use tokio::time::timeout;
 use crate::{
     cluster::{
         SNAPSHOTS,
-        data_dir::{
-            audit,
-            identity::{read_number, write_atomically},
-        },
+        data_dir::{audit, files::write_atomically, identity::read_number},
     },
     runtime::{error::NodeError, service::Service},
 };

@@ -7,8 +7,8 @@ use duractor_journal::{Member, disk::Disk};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    files::{if_found, read_file},
-    identity::{Identity, parse_format, write_atomically},
+    files::{if_found, parse_format, read_file, write_atomically},
+    identity::Identity,
 };
 use crate::cluster::model::{
     error::{ClusterError, file_error},
@@ -102,7 +102,7 @@ mod tests {
     use duractor_journal::disk::StdDisk;
 
     use super::{
-        super::identity::{Stage, verified},
+        super::{files::verified, identity::Stage},
         *,
     };
     use crate::config::Config;

@@ -16,8 +16,8 @@ use duractor_journal::{Member, disk::Disk};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    files::read_file,
-    identity::{Identity, verified, write_atomically},
+    files::{read_file, verified, write_atomically},
+    identity::Identity,
 };
 
 const FILE: &str = "PEERS";

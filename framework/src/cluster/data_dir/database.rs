@@ -12,8 +12,8 @@ use duractor_journal::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    files::read_file,
-    identity::{first_file, parse_format, write_atomically},
+    files::{parse_format, read_file, write_atomically},
+    identity::first_file,
 };
 use crate::cluster::model::error::{ClusterError, file_error};
 

@@ -17,9 +17,9 @@ use duractor_journal::{
     Member,
     disk::{Disk, create_dir_durably},
 };
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize};
 
-use super::files::{if_found, read_file};
+use super::files::{if_found, read_file, verified, write_atomically};
 use crate::{
     cluster::model::error::{ClusterError, file_error},
     config::Config,
@@ -219,51 +219,6 @@ fn parse(bytes: &[u8]) -> Result<Identity, String> {
         ));
     }
     serde_json::from_str(line).map_err(|error| error.to_string())
-}
-
-/// Verifies a file's checksum and returns its content line.
-pub(super) fn verified(bytes: &[u8]) -> Result<&str, String> {
-    let text = std::str::from_utf8(bytes).map_err(|_| "the file is not valid UTF-8".to_owned())?;
-    let (line, sum) = text.split_once('\n').ok_or("the file is truncated")?;
-    if sum != sum_of(line) {
-        return Err("the file's checksum does not match".into());
-    }
-    Ok(line)
-}
-
-/// Verifies and parses a file that has had only the format `known`.
-pub(super) fn parse_format<T: DeserializeOwned>(bytes: &[u8], known: u32) -> Result<T, String> {
-    #[derive(Deserialize)]
-    struct Versioned {
-        format: u32,
-    }
-    let line = verified(bytes)?;
-    match serde_json::from_str(line).map_err(|error| error.to_string())? {
-        Versioned { format } if format != known => {
-            Err(format!("this release cannot read format {format}"))
-        }
-        Versioned { .. } => serde_json::from_str(line).map_err(|error| error.to_string()),
-    }
-}
-
-fn sum_of(line: &str) -> String {
-    format!("crc32c {:08x}\n", crc32c::crc32c(line.as_bytes()))
-}
-
-/// Atomically writes a line and its checksum.
-pub(crate) fn write_atomically(
-    disk: &dyn Disk,
-    dir: &Path,
-    name: &str,
-    line: &str,
-) -> io::Result<()> {
-    let temporary = dir.join(format!("{name}.tmp"));
-    if_found(disk.remove(&temporary))?;
-    let file = disk.create(&temporary)?;
-    file.write_at(0, format!("{line}\n{}", sum_of(line)).as_bytes())?;
-    file.sync_data()?;
-    disk.rename(&temporary, &dir.join(name))?;
-    disk.sync_dir(dir)
 }
 
 /// Returns the first file in a data directory that may contain data, or `None` if the directory is

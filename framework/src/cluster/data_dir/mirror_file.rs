@@ -5,10 +5,7 @@ use std::{io, path::Path};
 use duractor_journal::{Seq, Term, disk::Disk};
 use serde::{Deserialize, Serialize};
 
-use super::{
-    files::{if_found, read_up_to},
-    identity::{parse_format, write_atomically},
-};
+use super::files::{if_found, parse_format, read_up_to, write_atomically};
 use crate::cluster::model::mirror::MirroredEvent;
 
 const FILE: &str = "mirror";
@@ -62,7 +59,7 @@ fn parse(bytes: &[u8]) -> Result<MirrorFile, String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::identity::verified, *};
+    use super::{super::files::verified, *};
 
     /// The file was written by the commit "Bound the replicas of shard 0".
     #[test]

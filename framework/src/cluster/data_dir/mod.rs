@@ -4,7 +4,7 @@ pub(crate) mod audit;
 pub(crate) mod claim;
 pub(crate) mod counters;
 pub(crate) mod database;
-mod files;
+pub(crate) mod files;
 pub(crate) mod identity;
 pub(crate) mod mirror_file;
 pub(crate) mod misplaced;

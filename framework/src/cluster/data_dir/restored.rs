@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     audit,
-    files::{if_found, read_file},
-    identity::{RESTORE_LEFTOVER, verified, write_atomically},
+    files::{if_found, read_file, verified, write_atomically},
+    identity::RESTORE_LEFTOVER,
 };
 use crate::cluster::model::restore_error::RestoreError;
 
