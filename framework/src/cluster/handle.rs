@@ -44,7 +44,7 @@ use super::{
         groups::Groups,
         wire::{Reply, Request},
     },
-    restoring::Restorer,
+    restoring::{IfEmpty, Restorer},
     start::{ClusterComponents, Opened},
     status::{ClusterStatus, not_ready, status},
 };
@@ -167,7 +167,7 @@ impl Cluster {
     ///
     /// See [`bootstrap`](Self::bootstrap).
     pub async fn bootstrap_with(parts: ClusterComponents) -> Result<Self, ClusterError> {
-        Self::begin(parts, true, None).await
+        Self::begin(parts, true, IfEmpty::default()).await
     }
 
     /// Starts the node like [`start`](Self::start), using the given components.
@@ -176,7 +176,7 @@ impl Cluster {
     ///
     /// See [`start`](Self::start).
     pub async fn start_with(parts: ClusterComponents) -> Result<Self, ClusterError> {
-        Self::begin(parts, false, None).await
+        Self::begin(parts, false, IfEmpty::default()).await
     }
 
     /// Starts the node like [`start`](Self::start) or, with `bootstrap`, like
@@ -192,17 +192,18 @@ impl Cluster {
         bootstrap: bool,
         restorer: Option<Arc<dyn Restorer>>,
     ) -> Result<Self, ClusterError> {
-        Self::begin(parts, bootstrap, restorer).await
+        let if_empty = restorer.into_iter().fold(IfEmpty::default(), IfEmpty::with);
+        Self::begin(parts, bootstrap, if_empty).await
     }
 
     /// Starts the node. This is a plain function that returns a boxed future, so that it is
     /// compiled once in this crate; the body of an `async fn` is compiled again by every crate that
     /// awaits it.
     #[inline(never)]
-    fn begin(
+    pub(crate) fn begin(
         mut parts: ClusterComponents,
         new: bool,
-        restorer: Option<Arc<dyn Restorer>>,
+        if_empty: IfEmpty,
     ) -> BoxFuture<'static, Result<Self, ClusterError>> {
         let env = parts.config.runtime.isolate_cluster.then(|| parts.env.clone());
         let run = async move {
@@ -215,9 +216,9 @@ impl Cluster {
             let connect = parts.connect.clone();
             let open = async {
                 let opened = if parts.config.journal.url.is_empty() {
-                    parts.open(parts.establish(new, restorer.as_deref()).await?).await?
+                    parts.open(parts.establish(new, &if_empty).await?).await?
                 } else {
-                    parts.open_shared(restorer.as_deref()).await?
+                    parts.open_shared(&if_empty).await?
                 };
                 Self::run(parts, opened).await
             };

@@ -2,6 +2,7 @@
 
 use std::{
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
@@ -49,11 +50,31 @@ pub trait Restorer: Send + Sync + 'static {
         Box::pin(future::err("this restorer cannot write to the database of journal.url".into()))
     }
 
-    /// Returns whether this restorer only looks for a backup. Both methods then write nothing and
-    /// return whether there is one, in which case the node refuses to begin without data. Defaults
-    /// to `false`.
-    fn only_checks(&self) -> bool {
-        false
+    /// Returns a check that the node runs instead of the other methods. Defaults to `None`.
+    fn backup_check(&self) -> Option<Arc<dyn BackupCheck>> {
+        None
+    }
+}
+
+/// Keeps a node from beginning without data while its cluster has a backup.
+pub trait BackupCheck: Send + Sync + 'static {
+    /// Returns whether a backup is known to exist.
+    fn finds_backup(&self, env: Env) -> BoxFuture<'static, bool>;
+}
+
+/// What a node does before it begins without data: it restores if it can, and otherwise checks.
+#[derive(Default)]
+pub(crate) struct IfEmpty {
+    pub(super) restorer: Option<Arc<dyn Restorer>>,
+    check: Option<Arc<dyn BackupCheck>>,
+}
+
+impl IfEmpty {
+    pub(crate) fn with(self, restorer: Arc<dyn Restorer>) -> Self {
+        match restorer.backup_check() {
+            None => Self { restorer: Some(restorer), ..self },
+            check => Self { check, ..self },
+        }
     }
 }
 
@@ -62,21 +83,14 @@ pub trait Restorer: Send + Sync + 'static {
 ///
 /// # Errors
 ///
-/// Fails if the restorer does, if it only checks and finds a backup, or if the directory is left with
-/// an unfinished restore.
+/// Fails if the restorer does, if the check finds a backup, or if the directory is left with an
+/// unfinished restore.
 pub(crate) async fn restore_if_empty(
     dir: &Path,
     env: &Env,
-    restorer: Option<&dyn Restorer>,
+    IfEmpty { restorer, check }: &IfEmpty,
 ) -> Result<Option<u16>, RestoreError> {
     let mut contents = Contents::of(dir, env).await?;
-    if let (Some(check), Contents::Nothing) = (restorer.filter(|it| it.only_checks()), &contents)
-        && let Ok(true) = check.restore(dir.to_owned(), env.clone()).await
-    {
-        let dir = std::path::absolute(dir).unwrap_or(dir.to_owned());
-        return Err(RestoreError::DirectoryIsEmpty { dir });
-    }
-    let restorer = restorer.filter(|it| !it.only_checks());
     if let (Some(restorer), Contents::Nothing | Contents::Unfinished(_)) = (restorer, &contents) {
         let restored = restorer.restore(dir.to_owned(), env.clone()).await;
         let restored = restored.map_err(|it| RestoreError::Failed { reason: it.to_string() })?;
@@ -87,6 +101,12 @@ pub(crate) async fn restore_if_empty(
             }
             tracing::info!("there is no backup to restore; starting without data");
         }
+    }
+    if let (Some(check), Contents::Nothing) = (check, &contents)
+        && check.finds_backup(env.clone()).await
+    {
+        let dir = std::path::absolute(dir).unwrap_or(dir.to_owned());
+        return Err(RestoreError::DirectoryIsEmpty { dir });
     }
     match contents {
         Contents::Nothing | Contents::Data => Ok(None),
@@ -100,7 +120,7 @@ impl ClusterComponents {
     pub(super) async fn establish(
         &self,
         bootstrap: bool,
-        restorer: Option<&dyn Restorer>,
+        if_empty: &IfEmpty,
     ) -> Result<Identity, ClusterError> {
         self.config.check()?;
         let dir = &self.config.node.data_dir;
@@ -114,12 +134,12 @@ impl ClusterComponents {
                 Contents::Unfinished(_) => bootstrap || expect > 0,
                 Contents::Data | Contents::Restored(_) => false,
             };
-            let restorer = restorer.filter(|_| may_restore);
-            if restorer.is_some_and(|it| !it.only_checks()) {
+            let if_empty = if may_restore { if_empty } else { &IfEmpty::default() };
+            if if_empty.restorer.is_some() {
                 self.expect_first_node()?;
                 self.expect_no_cluster(Intent::Bootstrap).await?;
             }
-            if restore_if_empty(dir, &self.env, restorer).await?.is_some() {
+            if restore_if_empty(dir, &self.env, if_empty).await?.is_some() {
                 return self.form_restored().await;
             }
         }
@@ -133,8 +153,7 @@ impl ClusterComponents {
         let identity = self.join_or_found().await?;
         // The census has shown that all founders are empty, and they wait for this node.
         if identity.stage == Stage::Founding
-            && restorer.is_some()
-            && restore_if_empty(dir, &self.env, restorer).await?.is_some()
+            && restore_if_empty(dir, &self.env, if_empty).await?.is_some()
         {
             return self.form_restored().await;
         }
@@ -146,17 +165,15 @@ impl ClusterComponents {
     pub(super) async fn expect_no_backup(
         &self,
         backend: &dyn Backend,
-        check: &dyn Restorer,
+        if_empty: &IfEmpty,
     ) -> Result<(), RestoreError> {
+        let Some(check) = &if_empty.check else { return Ok(()) };
         let is_empty = async || {
             let contents = backend.contents(self.config.backend_settings(), self.env.clone());
             matches!(contents.await, Ok(StorageContents::Nothing))
         };
         // Another node may have formed the cluster and taken its first backup in the meantime.
-        if is_empty().await
-            && let Ok(true) = check.restore_database(self.config.clone(), self.env.clone()).await
-            && is_empty().await
-        {
+        if is_empty().await && check.finds_backup(self.env.clone()).await && is_empty().await {
             return Err(RestoreError::SchemaIsEmpty { schema: self.config.journal.schema.clone() });
         }
         Ok(())

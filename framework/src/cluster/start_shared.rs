@@ -12,7 +12,7 @@ use super::{
     },
     model::{error::ClusterError, state::Phase},
     protocol::{leased_groups::LeasedGroups, peer_filter::PeerFilter},
-    restoring::Restorer,
+    restoring::IfEmpty,
     start::{ClusterComponents, Opened},
 };
 use crate::{
@@ -22,10 +22,7 @@ use crate::{
 
 impl ClusterComponents {
     /// Opens the database of `journal.url`, and registers this node in it.
-    pub(super) async fn open_shared(
-        &self,
-        restorer: Option<&dyn Restorer>,
-    ) -> Result<Opened, ClusterError> {
+    pub(super) async fn open_shared(&self, if_empty: &IfEmpty) -> Result<Opened, ClusterError> {
         let backend = self.config.journal.backend().ok_or(ClusterError::NoBackend)?;
         // The node would appear to have lost that data.
         if self.blocking(|disk, dir| first_file(disk, &dir.join("log"))).await?.is_some() {
@@ -41,8 +38,8 @@ impl ClusterComponents {
             let path = "journal.url".into();
             return Err(JournalError::Incompatible { path, reason: reason.into() }.into());
         }
-        if let Some(restorer) = restorer.filter(|it| !it.only_checks()) {
-            self.restore_database_if_empty(backend, restorer).await?;
+        if let Some(restorer) = &if_empty.restorer {
+            self.restore_database_if_empty(backend, &**restorer).await?;
         }
         let used = self.blocking(|disk, dir| Ok(UsedDatabase::read(disk, dir))).await?;
         // A standby is rebuilt in an empty database, and accepts no writes there.
@@ -54,9 +51,7 @@ impl ClusterComponents {
         {
             expected.check(None, &self.config.node.data_dir)?;
         }
-        if let Some(check) = restorer.filter(|it| it.only_checks()) {
-            self.expect_no_backup(backend, check).await?;
-        }
+        self.expect_no_backup(backend, if_empty).await?;
         let storage = backend.open(settings, self.env.clone()).await?;
         let close = || {
             let (storage, connect) = (storage.clone(), self.connect.clone());

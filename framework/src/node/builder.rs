@@ -23,7 +23,7 @@ use crate::{
     cluster::{
         Cluster,
         data_dir::database,
-        restoring::{Restorer, restore_if_empty},
+        restoring::{IfEmpty, Restorer, restore_if_empty},
     },
     config::{Config, TenantsSection},
     entity::{event_sourced::EventSourced, system_state::is_reserved, trace::Tracer},
@@ -52,7 +52,7 @@ impl Node {
             router: None,
             cluster: None,
             cluster_setup: None,
-            restorer: None,
+            if_empty: IfEmpty::default(),
             shards: None,
             storage: Storage::default(),
             recoveries: 50,
@@ -81,7 +81,7 @@ pub struct NodeBuilder {
     cluster: Option<Cluster>,
     /// The cluster to start and shut down together with the node.
     cluster_setup: Option<ClusterSetup>,
-    restorer: Option<Arc<dyn Restorer>>,
+    if_empty: IfEmpty,
     shards: Option<u16>,
     storage: Storage,
     recoveries: usize,
@@ -206,16 +206,13 @@ impl NodeBuilder {
     /// empty or holds an unfinished restore, and it is standalone, bootstraps a cluster, or forms
     /// one under `cluster.bootstrap_expect`. Nothing is restored if the node has data or finds a
     /// running cluster. The start fails if the restorer does. With `journal.url`, it runs if the
-    /// database has no cluster. A restorer that [only checks](Restorer::only_checks) does not replace
-    /// an earlier one.
+    /// database has no cluster. One that is a [check](Restorer::backup_check) does not replace a
+    /// restorer, and runs if that finds nothing.
     ///
     /// This has no effect together with [`journal`](Self::journal) or [`cluster`](Self::cluster).
     /// Pass the restorer to [`Cluster::start_or_restore`] instead.
     pub fn restore_if_empty(self, restorer: Arc<dyn Restorer>) -> Self {
-        if restorer.only_checks() && self.restorer.is_some() {
-            return self;
-        }
-        Self { restorer: Some(restorer), ..self }
+        Self { if_empty: self.if_empty.with(restorer), ..self }
     }
 
     /// Sets the number of shards, from 1 to 1,024. It is fixed when the data directory is first used,
@@ -313,7 +310,7 @@ impl NodeBuilder {
         let Some(mut cluster_setup) = self.cluster_setup.take() else {
             if self.journal.is_none() {
                 database::expect_unused(&self.dir, &self.env).await?;
-                let restored = restore_if_empty(&self.dir, &self.env, self.restorer.as_deref());
+                let restored = restore_if_empty(&self.dir, &self.env, &self.if_empty);
                 self.shards = restored.await?.or(self.shards);
             }
             let cluster = self.cluster.clone();
@@ -321,7 +318,8 @@ impl NodeBuilder {
             return started.map_err(|error| explain(error, cluster.as_ref()));
         };
         cluster_setup.inherit_keys(&self.storage.encryption);
-        let cluster = cluster_setup.join(self.env.clone(), self.restorer.take()).await?;
+        let cluster =
+            cluster_setup.join(self.env.clone(), std::mem::take(&mut self.if_empty)).await?;
         let builder = self.cluster(&cluster).listen();
         let started = match wait_ready(&cluster).await {
             Ok(()) => builder.begin().await,

@@ -2,9 +2,12 @@
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
-use duractor::{BoxError, config::Config, restore::Restorer};
+use duractor::{
+    BoxError,
+    restore::{BackupCheck, Restorer},
+};
 use duractor_journal::Env;
-use futures_util::future::BoxFuture;
+use futures_util::future::{self, BoxFuture};
 use tokio::time::timeout;
 
 use crate::location::Location;
@@ -23,36 +26,30 @@ impl Location {
     }
 }
 
-impl Check {
-    fn has_backup(&self, env: Env) -> BoxFuture<'static, Result<bool, BoxError>> {
+impl BackupCheck for Check {
+    fn finds_backup(&self, env: Env) -> BoxFuture<'static, bool> {
         let mut location = self.0.clone();
         location.env = env;
         Box::pin(async move {
-            let error: BoxError = match timeout(TIMEOUT, location.latest()).await {
-                Ok(Ok(latest)) => {
-                    return Ok(latest.manifest.is_some_and(|it| !it.fulls.is_empty()));
-                }
+            let error = match timeout(TIMEOUT, location.latest()).await {
+                Ok(Ok(latest)) => return latest.manifest.is_some_and(|it| !it.fulls.is_empty()),
                 // Only backups can be damaged, or need another key.
-                Ok(Err(error)) if error.is_unreadable() => return Ok(true),
-                Ok(Err(error)) => error.into(),
-                Err(elapsed) => elapsed.into(),
+                Ok(Err(error)) if error.is_unreadable() => return true,
+                Ok(Err(error)) => error.to_string(),
+                Err(elapsed) => elapsed.to_string(),
             };
-            tracing::warn!(%error, "starting without data; cannot check for existing backups");
-            Err(error)
+            tracing::warn!(error, "starting without data; cannot check for existing backups");
+            false
         })
     }
 }
 
 impl Restorer for Check {
-    fn restore(&self, _: PathBuf, env: Env) -> BoxFuture<'static, Result<bool, BoxError>> {
-        self.has_backup(env)
+    fn restore(&self, _: PathBuf, _: Env) -> BoxFuture<'static, Result<bool, BoxError>> {
+        Box::pin(future::ok(false))
     }
 
-    fn restore_database(&self, _: Config, env: Env) -> BoxFuture<'static, Result<bool, BoxError>> {
-        self.has_backup(env)
-    }
-
-    fn only_checks(&self) -> bool {
-        true
+    fn backup_check(&self) -> Option<Arc<dyn BackupCheck>> {
+        Some(Arc::new(Self(self.0.clone())))
     }
 }

@@ -1,13 +1,13 @@
 //! Starting a node together with its cluster, from one configuration.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{path::Path, time::Duration};
 
 use duractor_journal::{Env, ShardId};
 use futures_util::FutureExt;
 
 use super::NodeBuilder;
 use crate::{
-    cluster::{Cluster, ClusterComponents, ClusterError, Phase, RejectReason, restoring::Restorer},
+    cluster::{Cluster, ClusterComponents, ClusterError, Phase, RejectReason, restoring::IfEmpty},
     config::{Config, EncryptionSection, backend::Backend, witness::WitnessStore},
     node::Node,
     runtime::error::NodeError,
@@ -207,13 +207,9 @@ impl ClusterSetup {
     }
 
     /// Starts the node's cluster component.
-    pub(super) async fn join(
-        self,
-        env: Env,
-        restorer: Option<Arc<dyn Restorer>>,
-    ) -> Result<Cluster, ClusterError> {
+    pub(super) async fn join(self, env: Env, if_empty: IfEmpty) -> Result<Cluster, ClusterError> {
         let Self { config, bootstrap } = self;
         let parts = ClusterComponents::configured(config, env)?;
-        Cluster::start_or_restore(parts, bootstrap, restorer).await
+        Cluster::begin(parts, bootstrap, if_empty).await
     }
 }

@@ -27,7 +27,10 @@ use duractor_snapshot::{RedbSnapshots, SnapshotOptions, SnapshotStore};
 use futures_util::future::try_join_all;
 use tokio::sync::Mutex;
 
-pub use crate::cluster::{model::restore_error::RestoreError, restoring::Restorer};
+pub use crate::cluster::{
+    model::restore_error::RestoreError,
+    restoring::{BackupCheck, Restorer},
+};
 use crate::{
     cluster::model::site::SITE_KIND,
     cluster::{

@@ -220,8 +220,8 @@ async fn start_copy(swarm: &Swarm, mut rng: Rng) -> Checked {
     layout.features.insert(Name::Backups);
     layout.shards = world.layout().shards;
     let copy = swarm.add_world(layout, &mut rng);
-    if copy.try_start().await?.is_none() {
-        return violated("S: a node started empty although its location has backups");
+    if !copy.try_start().await?.is_some_and(|it| it.contains("backup.url has backups")) {
+        return violated("S: an empty node is not refused for its location's backups");
     }
     copy.halt();
     let disk = world.place(FIRST).sim().disk().clone();
