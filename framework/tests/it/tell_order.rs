@@ -296,7 +296,7 @@ async fn tell_waits_for_a_slow_recovery() {
 }
 
 /// The links of a node whose peers run the previous release.
-struct ToOlder(Arc<dyn Transport>);
+pub(crate) struct ToOlder(pub(crate) Arc<dyn Transport>);
 
 impl Transport for ToOlder {
     fn version(&self, _: Member) -> ProtocolVersion {
@@ -326,9 +326,13 @@ impl Transport for ToOlder {
         self.0.listen(channel, receiver);
     }
 
-    fn reach(&self, _: &str) {}
+    fn reach(&self, address: &str) {
+        self.0.reach(address);
+    }
 
-    fn forget(&self, _: &str) {}
+    fn forget(&self, address: &str) {
+        self.0.forget(address);
+    }
 
     fn peers(&self) -> Vec<Member> {
         self.0.peers()
