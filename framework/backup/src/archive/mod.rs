@@ -84,7 +84,7 @@ impl Backup {
         context.serve::<copy::CopyStep, _>();
         context.serve::<Request, _>();
         context.serve::<origin::AskOrigin, _>();
-        context.serve::<origin::Vouch, _>();
+        context.serve::<origin::RecordOrigin, _>();
         let backup = Self(context);
         let hooks = Arc::new(backup.clone());
         node.attach_backup(Arc::<Self>::downgrade(&hooks));
@@ -254,7 +254,6 @@ impl BackupHooks for Backup {
 
     fn before_shutdown(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            origin::vouch(&self.0).await;
             let is_working = {
                 let state = self.0.state();
                 state.problems.is_archiving() && self.0.node.leader().is_leader()
@@ -265,9 +264,12 @@ impl BackupHooks for Backup {
                     self.0.write_head().await;
                 }
             };
-            if is_working && timeout(FLUSH_TIMEOUT, flush).await.is_err() {
-                tracing::warn!("shutting down before the latest writes are backed up");
-            }
+            let flush = async {
+                if is_working && timeout(FLUSH_TIMEOUT, flush).await.is_err() {
+                    tracing::warn!("shutting down before the latest writes are backed up");
+                }
+            };
+            tokio::join!(biased; flush, origin::record_peers(&self.0));
         })
     }
 

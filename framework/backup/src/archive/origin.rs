@@ -7,10 +7,14 @@
 
 use std::{io, path::Path, sync::Arc, time::Duration};
 
-use duractor::cluster::NodeQuery;
+use duractor::{
+    cluster::NodeQuery,
+    data_files::{parse_format, read_file, write_atomically},
+};
 use duractor_journal::disk::Disk;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::context::Context;
@@ -20,66 +24,57 @@ use crate::{
 };
 
 const FILE: &str = "BACKUP";
+/// The only format so far.
+const FORMAT: u32 = 1;
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the leader waits for the other nodes if those that respond have no record.
+const PATIENCE: Duration = Duration::from_secs(10);
 
 /// How a node's directory relates to the one that was backed up.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Origin {
-    /// The directory has no readable record, or no embedded journal.
+    /// The directory has no record for this location.
     Unknown,
     Original,
     /// The directory was copied or moved.
     Copy,
+    /// The record cannot be read, for this reason.
+    Unreadable(String),
 }
 
-/// The contents of the file, as JSON.
+/// The contents of the file: a line of JSON, and one with its checksum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct Record {
+    format: u32,
     directory: u64,
     volume: Option<u64>,
     /// The hash of the location's URL.
     location: u64,
     /// Whether the directory is a copy that has begun backups of its own. It remains a copy to every
     /// other location.
-    is_fork: bool,
+    is_copy: bool,
 }
 
 impl Record {
-    fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Self> {
-        let file = disk.open(&dir.join(FILE))?;
-        let mut bytes = vec![0; file.len()?.min(1024) as usize];
-        file.read_exact_at(0, &mut bytes)?;
-        Ok(serde_json::from_slice(&bytes)?)
-    }
-
-    fn write(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-        let temporary = dir.join(format!("{FILE}.tmp"));
-        let _ = disk.remove(&temporary);
-        let file = disk.create(&temporary)?;
-        file.write_at(0, &serde_json::to_vec(self)?)?;
-        file.sync_data()?;
-        disk.rename(&temporary, &dir.join(FILE))?;
-        disk.sync_dir(dir)
-    }
-
     fn origin(&self, now: &Self) -> Origin {
         let is_clone = self.volume.zip(now.volume).is_some_and(|(before, now)| before != now);
-        let is_elsewhere = self.is_fork && self.location != now.location;
-        match is_clone || is_elsewhere || self.directory != now.directory {
-            true => Origin::Copy,
-            false => Origin::Original,
+        let is_elsewhere = self.location != now.location;
+        if is_clone || self.directory != now.directory || self.is_copy && is_elsewhere {
+            return Origin::Copy;
         }
+        // A node that joined a copy has never been copied itself.
+        if is_elsewhere { Origin::Unknown } else { Origin::Original }
     }
 
     /// Returns the record that replaces this one.
     fn adopt(&self, now: Self) -> Self {
-        let forks = self.origin(&now) == Origin::Copy && self.location != now.location;
-        Self { is_fork: self.is_fork || forks, ..now }
+        let has_left = self.origin(&now) == Origin::Copy && self.location != now.location;
+        Self { is_copy: self.is_copy || has_left, ..now }
     }
 }
 
 /// Asks a node for its origin.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) struct AskOrigin;
 
 impl NodeQuery for AskOrigin {
@@ -91,20 +86,20 @@ impl Call<Origin> for AskOrigin {
     type Context = Context;
 
     async fn answer(self, context: Arc<Context>) -> Result<Origin> {
-        Ok(own(&context).await)
+        Ok(own(&context).await.unwrap_or(Origin::Unknown))
     }
 }
 
-/// Tells a node that the sender's directory is unchanged, so that its own was only moved.
-#[derive(Serialize, Deserialize)]
-pub(super) struct Vouch;
+/// Tells a node that the sender's directory is unchanged, so that it may record its own.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct RecordOrigin;
 
-impl NodeQuery for Vouch {
-    const NAME: &'static str = "duractor.backup.vouch";
+impl NodeQuery for RecordOrigin {
+    const NAME: &'static str = "duractor.backup.record-origin";
     type Reply = Result<bool, String>;
 }
 
-impl Call<bool> for Vouch {
+impl Call<bool> for RecordOrigin {
     type Context = Context;
 
     async fn answer(self, context: Arc<Context>) -> Result<bool> {
@@ -112,59 +107,104 @@ impl Call<bool> for Vouch {
     }
 }
 
-async fn own(context: &Context) -> Origin {
-    let read = |disk: &dyn Disk, dir: &Path, now| Ok(Record::read(disk, dir)?.origin(&now));
-    in_log(context, read).await.unwrap_or(Origin::Unknown)
+/// Returns this node's origin, or `None` if it has no embedded journal.
+async fn own(context: &Context) -> Option<Origin> {
+    let read = |disk: &dyn Disk, dir: &Path, now| {
+        let Some(bytes) = read_file(disk, &dir.join(FILE))? else { return Ok(Origin::Unknown) };
+        Ok(parse_format::<Record>(&bytes, FORMAT).map_err(io::Error::other)?.origin(&now))
+    };
+    in_log(context, read).await.unwrap_or_else(|error| Some(Origin::Unreadable(error.to_string())))
+}
+
+async fn ask_peers<C, T>(context: &Arc<Context>, call: C) -> Vec<Result<T>>
+where
+    C: Call<T, Context = Context> + Copy,
+{
+    let Some(cluster) = context.node.cluster() else { return Vec::new() };
+    let peers = context.members().into_iter().filter(|it| *it != cluster.me());
+    join_all(peers.map(|it| context.ask(it, call, ASK_TIMEOUT))).await
 }
 
 /// Lets the other nodes record their directories. Call it before a stop, after which this node may be
 /// the last to be moved.
-pub(super) async fn vouch(context: &Arc<Context>) {
-    if own(context).await == Origin::Original {
-        join_all(context.members().into_iter().map(|it| context.ask(it, Vouch, ASK_TIMEOUT))).await;
+pub(super) async fn record_peers(context: &Arc<Context>) {
+    if own(context).await == Some(Origin::Original) {
+        ask_peers(context, RecordOrigin).await;
     }
 }
 
-/// Fails if this cluster runs from copies of the directories that were backed up.
+/// Fails if this cluster may run from copies of the directories that were backed up.
 pub(super) async fn check(context: &Arc<Context>) -> Result<()> {
-    let is_checked = context.settings.detect_copies && !planted!(CopyContinuesBackups);
-    if !is_checked || own(context).await == Origin::Original {
+    if !context.settings.detect_copies || planted!(CopyContinuesBackups) {
         return Ok(());
     }
-    let asked = context.members().into_iter().map(|it| context.ask(it, AskOrigin, ASK_TIMEOUT));
-    let found: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
-    if found.contains(&Origin::Original) || !found.contains(&Origin::Copy) {
-        return Ok(());
+    let Some(own) = own(context).await.filter(|it| *it != Origin::Original) else { return Ok(()) };
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        let replies = ask_peers(context, AskOrigin).await;
+        let found: Vec<_> = replies.iter().flatten().chain([&own]).collect();
+        if found.contains(&&Origin::Original) {
+            return Ok(());
+        }
+        found.into_iter().try_for_each(expect_no_copy)?;
+        // A node that is down, or that runs an earlier release, must not stop the backups.
+        if replies.iter().all(Result::is_ok) || Instant::now() >= deadline {
+            return Ok(());
+        }
+        sleep(ASK_TIMEOUT).await;
     }
-    let reason = "this cluster runs from a copy of the data directory that was backed up there; set \
-                  backup.url to another location, or run `duractor backup take-over` if the \
-                  directory was moved and the original will not run again";
-    Err(BackupError::InUse { reason: reason.into() })
+}
+
+fn expect_no_copy(origin: &Origin) -> Result<()> {
+    let cause = match origin {
+        Origin::Unknown | Origin::Original => return Ok(()),
+        Origin::Copy => "this cluster runs".to_owned(),
+        Origin::Unreadable(error) => {
+            format!("a node cannot read log/{FILE} ({error}), so this cluster may run")
+        }
+    };
+    let reason = format!(
+        "{cause} from a copy of the data directory that was backed up there; set backup.url to \
+         another location, or run `duractor backup take-over` if no other cluster will use this one"
+    );
+    Err(BackupError::InUse { reason })
 }
 
 /// Records this node's directory as the one that is backed up. Returns whether that has succeeded.
 pub(super) async fn record(context: &Context) -> bool {
     let write = |disk: &dyn Disk, dir: &Path, now| {
-        let before = Record::read(disk, dir).ok();
+        let bytes = read_file(disk, &dir.join(FILE))?;
+        let before = bytes.and_then(|it| parse_format::<Record>(&it, FORMAT).ok());
         let next = before.map_or(now, |it| it.adopt(now));
-        if before == Some(next) { Ok(()) } else { next.write(disk, dir) }
+        if before == Some(next) {
+            return Ok(());
+        }
+        write_atomically(disk, dir, FILE, &serde_json::to_string(&next)?)
     };
     let _turn = context.origin.lock().await;
-    // A node without an embedded journal has no such directory.
-    in_log(context, write).await.err().is_none_or(|it| it.kind() == io::ErrorKind::NotFound)
+    in_log(context, write).await.is_ok()
 }
 
-/// Runs a blocking job with the log's directory and its present identity.
+/// Runs a blocking job with the log's directory and its present identity. Returns `None` if the node
+/// has no embedded journal.
 async fn in_log<T: Send + 'static>(
     context: &Context,
     job: impl FnOnce(&dyn Disk, &Path, Record) -> io::Result<T> + Send + 'static,
-) -> io::Result<T> {
+) -> io::Result<Option<T>> {
+    if context.node.cluster().is_some_and(|it| !it.config().journal.url.is_empty()) {
+        return Ok(None);
+    }
     let env = context.node.env();
     let (disk, dir) = (env.disk.clone(), context.node.data_dir().join("log"));
     let location = xxh3_64(context.location.name().as_bytes());
     let run = move || {
-        let (directory, volume) = (disk.identity(&dir)?, disk.lasting_volume(&dir));
-        job(&*disk, &dir, Record { directory, volume, location, is_fork: false })
+        let directory = match disk.identity(&dir) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            identity => identity?,
+        };
+        let volume = disk.lasting_volume(&dir);
+        job(&*disk, &dir, Record { format: FORMAT, directory, volume, location, is_copy: false })
+            .map(Some)
     };
     env.offload(run).await.unwrap_or(Err(io::ErrorKind::Interrupted.into()))
 }
@@ -173,12 +213,22 @@ async fn in_log<T: Send + 'static>(
 mod tests {
     use super::*;
 
-    const GOLDEN: &str = r#"{"directory":7,"volume":1,"location":3,"is_fork":false}"#;
+    /// The file was written by the commit "Refuse backups while the record of their origin is
+    /// unreadable".
+    const STORED: &str = include_str!("origin-1.txt");
+
+    fn stored() -> Record {
+        parse_format(STORED.as_bytes(), FORMAT).unwrap()
+    }
+
+    #[test]
+    fn format_1_is_read_and_written() {
+        assert_eq!(STORED.lines().next().unwrap(), serde_json::to_string(&stored()).unwrap());
+    }
 
     #[test]
     fn only_two_known_volumes_show_a_clone() {
-        let record: Record = serde_json::from_str(GOLDEN).unwrap();
-        assert_eq!(serde_json::to_string(&record).unwrap(), GOLDEN);
+        let record = Record { volume: Some(1), ..stored() };
         for (volume, origin) in
             [(Some(1), Origin::Original), (None, Origin::Original), (Some(2), Origin::Copy)]
         {
@@ -186,10 +236,10 @@ mod tests {
         }
     }
 
+    /// It neither needs a take-over, nor outweighs the records of a copy that it has joined.
     #[test]
-    fn moved_directory_can_change_its_location_later() {
-        let record: Record = serde_json::from_str(GOLDEN).unwrap();
-        let moved = record.adopt(Record { directory: 8, ..record });
-        assert_eq!(moved.origin(&Record { location: 4, ..moved }), Origin::Original);
+    fn moved_directory_is_no_evidence_for_another_location() {
+        let moved = stored().adopt(Record { directory: 8, ..stored() });
+        assert_eq!(moved.origin(&Record { location: 4, ..moved }), Origin::Unknown);
     }
 }

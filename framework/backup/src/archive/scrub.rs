@@ -139,7 +139,7 @@ impl Scrub<'_> {
         Ok(has_more)
     }
 
-    /// Finds the missing fragments, including those that a node on an earlier release has left out.
+    /// Finds the missing fragments by listing the locations.
     async fn survey(&mut self) -> Result<(), StoreError> {
         let began = Instant::now();
         let (last, running) = {

@@ -115,6 +115,31 @@ async fn copy_of_a_stopped_node_leaves_its_backups_alone() {
     node.shutdown().await;
 }
 
+/// A record that could not be read counted as a missing one, and the copy then replaced it.
+#[tokio::test]
+async fn copy_with_an_unreadable_record_waits_for_a_take_over() {
+    let site = Site::new();
+    copy_stopped(&site).await;
+    let (path, before) = (site.path("copy").join("log/BACKUP"), site.store.objects().clone());
+    let node = site.node("copy").await;
+    fs::remove_file(&path).unwrap();
+    fs::create_dir(&path).unwrap();
+    wait_for_problem(&site.back_up(&node), "cannot read log/BACKUP").await;
+    node.shutdown().await;
+
+    fs::remove_dir(&path).unwrap();
+    fs::write(&path, &record(&site, "original").unwrap()[1..]).unwrap();
+    let node = site.node("copy").await;
+    let backup = site.back_up(&node);
+    wait_for_problem(&backup, "checksum does not match").await;
+    assert!(*site.store.objects() == before);
+
+    let damaged = record(&site, "copy");
+    backup.take_over().await.unwrap();
+    eventually(async || record(&site, "copy") != damaged).await;
+    node.shutdown().await;
+}
+
 #[tokio::test]
 async fn moved_directory_needs_one_take_over_or_the_setting() {
     for is_detected in [true, false] {
