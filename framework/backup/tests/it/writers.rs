@@ -2,8 +2,10 @@
 
 use std::time::SystemTime;
 
-use duractor::{Clock, encryption::Keyring};
-use duractor_backup::{Backup, Location};
+use duractor::{
+    Clock, cluster::NodeQuery, config::Config, encryption::Keyring, link::dev::free_addresses,
+};
+use duractor_backup::{Backup, BackupSetup, BackupStatus, Location};
 
 use crate::{
     format::{golden, save},
@@ -140,6 +142,58 @@ async fn copy_with_an_unreadable_record_waits_for_a_take_over() {
     node.shutdown().await;
 }
 
+/// Stands in for the query of a node that cannot answer it yet.
+#[derive(serde::Serialize, serde::Deserialize)]
+struct AskOrigin;
+
+impl NodeQuery for AskOrigin {
+    const NAME: &'static str = "duractor.backup.origin";
+    type Reply = Result<(), String>;
+}
+
+/// A leader without a record took its peer's silence for proof that the cluster was no copy.
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_without_a_record_waits_for_a_starting_node() {
+    let site = Site::new();
+    let addresses: Vec<_> = free_addresses(2).unwrap().iter().map(ToString::to_string).collect();
+    let dir = |name: &str, at: usize| format!("{name}/{at}");
+    let start = async |name: &str, at: usize| {
+        let config = Loader::new()
+            .set("node.number", (at + 1).to_string())
+            .set("node.data_dir", site.path(&dir(name, at)).display().to_string())
+            .set("net.listen", &addresses[at])
+            .set("net.insecure", "true")
+            .set("discovery.seeds", addresses.join(","))
+            .set("cluster.bootstrap_expect", "2")
+            .set("cluster.shards", "1");
+        Node::clustered(config.load().unwrap()).register(Notes::<KEPT>).start().await.unwrap()
+    };
+    let nodes: [Node; 2] = tokio::join!(start("original", 0), start("original", 1)).into();
+    let [backup, _] = nodes.each_ref().map(|it| site.back_up(it));
+    eventually(async || backup.create().await.is_ok()).await;
+    eventually(async || (0..2).all(|at| record(&site, &dir("original", at)).is_some())).await;
+    tokio::join!(nodes[0].shutdown(), nodes[1].shutdown());
+    copy_dir(&site.path("original"), &site.path("copy"));
+    let before = site.store.objects().clone();
+
+    let nodes: [Node; 2] = tokio::join!(start("copy", 0), start("copy", 1)).into();
+    eventually(async || nodes.iter().any(|it| it.leader().is_leader())).await;
+    let at = usize::from(nodes[1].leader().is_leader());
+    fs::remove_file(site.path(&dir("copy", at)).join("log/BACKUP")).unwrap();
+    let (asked, questions) = tokio::sync::watch::channel(0);
+    nodes[1 - at].cluster().unwrap().answer(move |_: AskOrigin| {
+        asked.send_modify(|it| *it += 1);
+        Box::pin(async { Err("it is starting".to_owned()) })
+    });
+    let backup = site.back_up(&nodes[at]);
+    eventually(async || *questions.borrow() > 0).await;
+    site.back_up(&nodes[1 - at]);
+    let is_refused = |it: BackupStatus| it.problems.concat().contains("runs from a copy");
+    eventually(async || backup.status().await.is_ok_and(is_refused)).await;
+    tokio::join!(nodes[0].shutdown(), nodes[1].shutdown());
+    assert!(*site.store.objects() == before);
+}
+
 #[tokio::test]
 async fn moved_directory_needs_one_take_over_or_the_setting() {
     for is_detected in [true, false] {
@@ -187,6 +241,20 @@ async fn empty_directory_is_refused_while_the_location_has_backups() {
 
     site.link.lock().unwrap().is_down = true;
     start("unchecked").await.unwrap().shutdown().await;
+}
+
+/// An empty site follows its primary, although its location may have backups.
+#[test]
+fn only_a_node_without_other_sites_checks_for_backups() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut config = Config::default();
+    config.backup.url = format!("file://{}", dir.path().display());
+    let restorer = |config: &Config| BackupSetup::new(config).unwrap().restorer().unwrap();
+    assert!(restorer(&config).unwrap().backup_check().is_some());
+    config.site.peers.push("other=https://other.test".parse().unwrap());
+    assert!(restorer(&config).is_none());
+    config.backup.restore_if_empty = true;
+    assert!(restorer(&config).unwrap().backup_check().is_none());
 }
 
 #[tokio::test]
