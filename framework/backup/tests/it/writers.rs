@@ -160,7 +160,7 @@ async fn leader_without_a_record_waits_for_a_starting_node() {
     let start = async |name: &str, at: usize| {
         let config = Loader::new()
             .set("node.number", (at + 1).to_string())
-            .set("node.data_dir", site.path(&dir(name, at)).display().to_string())
+            .set("node.data_dir", site.path(dir(name, at)).display().to_string())
             .set("net.listen", &addresses[at])
             .set("net.insecure", "true")
             .set("discovery.seeds", addresses.join(","))
@@ -179,14 +179,14 @@ async fn leader_without_a_record_waits_for_a_starting_node() {
     let nodes: [Node; 2] = tokio::join!(start("copy", 0), start("copy", 1)).into();
     eventually(async || nodes.iter().any(|it| it.leader().is_leader())).await;
     let at = usize::from(nodes[1].leader().is_leader());
-    fs::remove_file(site.path(&dir("copy", at)).join("log/BACKUP")).unwrap();
-    let (asked, questions) = tokio::sync::watch::channel(0);
+    fs::remove_file(site.path(dir("copy", at)).join("log/BACKUP")).unwrap();
+    let (asked, questions) = std::sync::mpsc::channel();
     nodes[1 - at].cluster().unwrap().answer(move |_: AskOrigin| {
-        asked.send_modify(|it| *it += 1);
+        let _ = asked.send(());
         Box::pin(async { Err("it is starting".to_owned()) })
     });
     let backup = site.back_up(&nodes[at]);
-    eventually(async || *questions.borrow() > 0).await;
+    eventually(async || questions.try_recv().is_ok()).await;
     site.back_up(&nodes[1 - at]);
     let is_refused = |it: BackupStatus| it.problems.concat().contains("runs from a copy");
     eventually(async || backup.status().await.is_ok_and(is_refused)).await;
