@@ -1,6 +1,10 @@
 //! Listing all locations at once.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::BTreeSet,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
 use futures_util::{
     FutureExt, StreamExt, TryFutureExt, TryStreamExt,
@@ -13,7 +17,7 @@ use super::{
     Redundant,
     roster::{Answer, GRACE, Locations, Roster, successes, within},
 };
-use crate::store::StoreError;
+use crate::{format::names, store::StoreError};
 
 /// How long a location may take for its next name.
 const STALL: Duration = Duration::from_secs(60);
@@ -70,6 +74,29 @@ impl Listing {
     }
 }
 
+/// The newest manifest of the last listing, and a location that has it. If its write was interrupted,
+/// no other location may have it.
+#[derive(Default)]
+pub(super) struct Newest(Mutex<Option<(String, usize)>>);
+
+impl Newest {
+    fn lock(&self) -> MutexGuard<'_, Option<(String, usize)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn note(&self, name: &str, at: usize) {
+        if name.starts_with(names::MANIFESTS) && names::number(name).is_some() {
+            let mut newest = self.lock();
+            *newest = newest.take().max(Some((name.to_owned(), at)));
+        }
+    }
+
+    /// Returns the location that listed an object, if that is the newest manifest.
+    pub(super) fn holder(&self, name: &str) -> Option<usize> {
+        self.lock().as_ref().filter(|(newest, _)| newest == name).map(|(_, at)| *at)
+    }
+}
+
 /// Returns each name that any location has, once.
 pub(super) fn union(
     store: Redundant,
@@ -79,6 +106,9 @@ pub(super) fn union(
     let begin = async move {
         let layout = store.layout();
         let roster = store.roster().await?;
+        if dir == names::MANIFESTS {
+            *store.newest.lock() = None;
+        }
         let enough = store.needed(layout.data().max(layout.overlap()));
         let listing = Listing::new(&store.locations, &roster, (&dir, &after), enough);
         Ok(stream::try_unfold((store, listing, BTreeSet::new()), next_new))
@@ -90,8 +120,9 @@ pub(super) fn union(
 type Union = (Redundant, Listing, BTreeSet<u128>);
 
 async fn next_new((store, mut listing, mut seen): Union) -> Answer<Option<(String, Union)>> {
-    while let Some((_, name)) = listing.next().await {
+    while let Some((at, name)) = listing.next().await {
         if seen.insert(xxh3_128(name.as_bytes())) {
+            store.newest.note(&name, at);
             return Ok(Some((name, (store, listing, seen))));
         }
     }

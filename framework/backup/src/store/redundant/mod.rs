@@ -29,6 +29,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 pub use self::repair::Redundancy;
 pub(crate) use self::repair::Stalled;
 use self::{
+    list::Newest,
     repair::Findings,
     roster::{Answer, GRACE, Locations, Roster, Seat, set_of, successes, within},
     tally::{Slot, Verdict, fragment_of, judge},
@@ -48,6 +49,7 @@ pub(crate) struct Redundant {
     env: Env,
     mode: Mode,
     findings: Arc<Mutex<Findings>>,
+    newest: Arc<Newest>,
     /// Held for reading by repairs and for writing by deletions, which a repair would undo.
     deleting: Arc<RwLock<()>>,
 }
@@ -109,6 +111,7 @@ impl Redundant {
                     env,
                     mode: Mode::Quorum,
                     findings: Arc::default(),
+                    newest: Arc::default(),
                     deleting: Arc::default(),
                 });
             }
@@ -118,7 +121,8 @@ impl Redundant {
 
     /// Returns this store for a reader that must not change it, with findings of its own.
     pub(crate) fn read_only(&self) -> Self {
-        Self { mode: Mode::ReadOnly, findings: Arc::default(), ..self.clone() }
+        let (findings, newest) = Default::default();
+        Self { mode: Mode::ReadOnly, findings, newest, ..self.clone() }
     }
 
     /// Returns this store with listings and deletions that leave no location out.
@@ -237,11 +241,21 @@ impl Redundant {
         done.map_err(|error| StoreError(error.to_string()))
     }
 
+    /// Judges a read. A manifest is not absent while the location that listed it fails.
+    fn verdict(&self, name: &str, slots: &[Answer<Slot>]) -> Verdict {
+        match judge(self.layout(), slots) {
+            Verdict::Absent if self.newest.holder(name).is_some_and(|at| slots[at].is_err()) => {
+                Verdict::Unknown
+            }
+            verdict => verdict,
+        }
+    }
+
     async fn read_all(&self, roster: &Roster, name: &str) -> Slots {
         let layout = self.layout();
         let requests =
             self.locations.requests(roster, |at, store| read(store, layout, at, name).boxed());
-        let is_enough = |slots: &[Answer<Slot>]| match judge(layout, slots) {
+        let is_enough = |slots: &[Answer<Slot>]| match self.verdict(name, slots) {
             Verdict::Found(write) => self.is_confirmed(write, slots),
             Verdict::Unknown => false,
             _ => self.mode == Mode::ReadOnly || successes(slots) >= layout.quorum(),
@@ -280,7 +294,7 @@ impl Redundant {
         {
             slots = self.read_all(roster, name).await;
         }
-        let write = match judge(self.layout(), &slots) {
+        let write = match self.verdict(name, &slots) {
             // Another node may have written it to the other mirror alone.
             Verdict::Absent if self.is_pair() && successes(&slots) < 2 && names::is_data(name) => {
                 return Err(self.unreadable(&slots));

@@ -464,3 +464,23 @@ async fn location_that_only_the_writer_skips_is_repaired_without_a_listing() {
     leader.repair_next(&|_| true, &mut Stalled::default()).await.unwrap();
     assert!(archive.has(5, "data/1") && !leader.has_findings());
 }
+
+/// A restore failed because it took the manifest that it had just listed for a lost one.
+#[tokio::test(start_paused = true)]
+async fn listed_manifest_is_not_missing_while_its_only_location_fails() {
+    let name = names::manifest(1);
+    for (link, is_read_only) in [(Link::Down, true), (Link::Hanging, true), (Link::Down, false)] {
+        let archive = Archive::new(6, 2, 0);
+        assert!(archive.client().create(&name, contents(1)).await.unwrap());
+        archive.stores[1..].iter().for_each(|it| drop(it.objects().remove(&name)));
+        let store = if is_read_only { archive.client().read_only() } else { archive.client() };
+        assert_eq!(list(&store, names::MANIFESTS).await.unwrap().len(), 1);
+        archive.cut(&[0], link);
+        assert!(store.get(&name).await.unwrap_err().0.contains("L0: "));
+        assert_eq!(store.get(&names::manifest(2)).await, Ok(None));
+
+        // A reader that begins again does not need that location.
+        assert!(list(&store, names::MANIFESTS).await.unwrap().is_empty());
+        assert_eq!(store.get(&name).await, Ok(None));
+    }
+}
