@@ -31,10 +31,12 @@ def new_directory():
 
 
 def until(what, is_done):
+    """Returns the first true result of `is_done`."""
     deadline = time.monotonic() + PATIENCE_S
-    while not is_done():
+    while not (result := is_done()):
         assert time.monotonic() < deadline, f"timed out waiting until {what}"
         time.sleep(0.05)
+    return result
 
 
 def request(address, port, path, body=None, connection=None):
