@@ -25,7 +25,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// An HTTP order service in which each order is a durable entity. It needs no database.
 #[derive(Parser)]
-#[command(version)]
+#[command(version = duractor_admin::build_info::LONG_VERSION)]
 #[allow(clippy::large_enum_variant, reason = "there is only one value")]
 enum Cli {
     /// Runs the service until SIGTERM or Ctrl-C.

@@ -20,13 +20,14 @@
 //! needs a bearer token or a client certificate. `/openapi.json` describes the routes, and [`api`]
 //! has the types of their bodies.
 
-// Each module imports only those before it: api, error, http, audit, logging, logged, disk,
-// machine, prometheus, access, context, registry, routes, dashboard, webhook, admin.
+// Each module imports only those before it: build_info, api, error, http, audit, logging, logged,
+// disk, machine, prometheus, access, context, registry, routes, dashboard, webhook, admin.
 
 mod access;
 mod admin;
 pub mod api;
 pub mod audit;
+pub mod build_info;
 mod context;
 mod dashboard;
 mod disk;

@@ -39,6 +39,9 @@ pub struct NodeVersions {
     pub level: Option<u16>,
     /// When the node's process started its admin API.
     pub started_ms: u64,
+    /// The commit of Duractor, or null if the node's build does not know it.
+    #[serde(default)]
+    pub commit: Option<String>,
 }
 
 /// A node's log filter.

@@ -109,6 +109,12 @@ pub struct NodeStatus {
     /// The state of the disk that holds the node's log, or null if it is unknown or there is no log.
     #[serde(default)]
     pub disk: Option<DiskState>,
+    /// Duractor's version, or null if the node did not answer.
+    #[serde(default)]
+    pub duractor: Option<String>,
+    /// The commit of Duractor, or null if it is unknown.
+    #[serde(default)]
+    pub commit: Option<String>,
 }
 
 /// How much space a node's disk has left.

@@ -9,6 +9,7 @@ use tokio::time::timeout;
 use super::probes::readiness;
 use crate::{
     api::{Latency, NodeStats, ShardStats},
+    build_info::{COMMIT, VERSION},
     context::Context,
     prometheus,
     routes::prelude::*,
@@ -39,7 +40,8 @@ async fn process_series(context: &Context) -> Vec<Series> {
         tokio::join!(context.disk.read(), timeout(READINESS_TIMEOUT, readiness(context)));
     let gauge = |name, help, value: u64| Series::new(name, help, Value::Gauge(value as f64));
     let mut info = gauge("duractor_build_info", "Always 1. The labels name the versions.", 1);
-    info.labels.push(("version", env!("CARGO_PKG_VERSION").to_owned()));
+    info.labels.push(("version", VERSION.to_owned()));
+    info.labels.extend(COMMIT.map(|commit| ("commit", commit.to_owned())));
     info.labels.push(("application_version", context.policy().config.node.version.clone()));
     let ready = u64::from(matches!(ready, Ok(Ok(()))));
     let started = context.started_ms / 1_000;

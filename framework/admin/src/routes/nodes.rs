@@ -4,6 +4,7 @@ use duractor::{cluster::Cluster, config::Reloadable};
 
 use crate::{
     api::{LogLevelRequest, NodeConfig, NodeLogLevel, NodeVersions, Setting},
+    build_info::{COMMIT, VERSION},
     logging,
     routes::prelude::*,
 };
@@ -62,10 +63,11 @@ impl Answer for GetVersions {
     async fn answer(self, context: Shared, node: Node) -> NodeVersions {
         NodeVersions {
             node: context.me().node.0,
-            duractor: env!("CARGO_PKG_VERSION").to_owned(),
+            duractor: VERSION.to_owned(),
             application: context.policy().config.node.version.clone(),
             level: node.cluster().map(|_| duractor::cluster::event::LEVEL),
             started_ms: context.started_ms,
+            commit: COMMIT.map(str::to_owned),
         }
     }
 }

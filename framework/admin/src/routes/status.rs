@@ -22,6 +22,7 @@ use crate::{
         ClusterChange, DiskState, DrainKind, Health, History, MoveStatus, NodeStatus, Phase,
         RebalanceStatus, ReplicaStatus, ShardStatus, Status, WitnessStatus,
     },
+    build_info::{COMMIT, VERSION},
     routes::prelude::*,
 };
 
@@ -116,6 +117,11 @@ struct View {
     shards: Vec<ShardStatus>,
     #[serde(default)]
     pending_erasures: u64,
+    /// Version 0.1.0 does not send this.
+    #[serde(default)]
+    duractor: Option<String>,
+    #[serde(default)]
+    commit: Option<String>,
 }
 
 impl Answer for GetView {
@@ -181,6 +187,8 @@ impl Answer for GetView {
             problems,
             shards,
             pending_erasures: node.local_pending_erasures(),
+            duractor: Some(VERSION.to_owned()),
+            commit: COMMIT.map(str::to_owned),
         }
     }
 }
@@ -260,6 +268,8 @@ pub(crate) async fn collect(context: &Shared) -> Result<Status, ApiError> {
         let view = views.nodes.iter().find(|view| view.node == node);
         status.ready = view.map(|view| view.ready);
         status.disk = view.and_then(|view| view.disk);
+        status.duractor = view.map(|view| view.duractor.as_deref().unwrap_or("0.1.0").to_owned());
+        status.commit = view.and_then(|view| view.commit.clone());
         status.leads = shards.iter().filter(|it| it.leader == Some(node)).count() as u32;
         status.replicas = shards.iter().filter(votes).count() as u32;
     }
@@ -344,6 +354,8 @@ fn member_status(member: &cluster::status::MemberStatus) -> NodeStatus {
         leads: 0,
         replicas: 0,
         disk: None,
+        duractor: None,
+        commit: None,
     }
 }
 
@@ -364,6 +376,8 @@ fn standalone_status(context: &Shared) -> NodeStatus {
         leads: 0,
         replicas: 0,
         disk: None,
+        duractor: None,
+        commit: None,
     }
 }
 

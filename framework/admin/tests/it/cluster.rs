@@ -10,6 +10,7 @@ async fn any_node_reports_on_and_changes_the_whole_cluster() {
         let is_safe = |it: &Value| is_healthy(it) && it["failures_survived"] == 1;
         let status = served.until(STATUS, is_safe).await;
         assert_eq!(column(&status["nodes"], "node"), json!([1, 2, 3, 4]));
+        assert_eq!(column(&status["nodes"], "duractor"), json!(vec![env!("CARGO_PKG_VERSION"); 4]));
         assert!(column(&status["shards"], "leader").as_array().unwrap().iter().all(Value::is_u64));
         assert_eq!((&status["replication"], &status["failures_survived"]), (&json!(3), &json!(1)));
     }

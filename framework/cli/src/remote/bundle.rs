@@ -52,7 +52,7 @@ impl Remote<'_> {
         let name = format!("duractor-support-{}", time(now_ms).replace([':', '-'], ""));
         let path = path.unwrap_or_else(|| format!("{name}.tar").into());
         let (mut files, missing) = self.collect().await?;
-        let version = env!("CARGO_PKG_VERSION");
+        let version = duractor_admin::build_info::LONG_VERSION;
         let manifest = json!({ "cli": version, "created": time(now_ms), "missing": missing });
         files.insert("manifest.json", format!("{manifest:#}"));
         // An operator may have pasted the token into a reason.

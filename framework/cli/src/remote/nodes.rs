@@ -14,7 +14,7 @@ use crate::{
     client::Route,
     failure::{Exit, Result},
     output::{Output, row},
-    text::{bytes, list, optional, time, yes_no},
+    text::{bytes, list, optional, release, time, yes_no},
 };
 
 #[derive(Subcommand)]
@@ -34,7 +34,8 @@ impl Remote<'_> {
     pub(crate) async fn versions(&self) -> Result {
         self.show_nodes(Route::api("cluster/versions"), |out, nodes: &[NodeVersions]| {
             let rows = nodes.iter().map(|it| {
-                row![it.node, it.application, it.duractor, optional(it.level), time(it.started_ms)]
+                let duractor = release(&it.duractor, it.commit.as_ref());
+                row![it.node, it.application, duractor, optional(it.level), time(it.started_ms)]
             });
             out.table(["NODE", "APPLICATION", "DURACTOR", "LEVEL", "STARTED"], rows, "No nodes.");
         })

@@ -10,7 +10,7 @@ use crate::{
     client::Route,
     failure::Result,
     output::{Output, row},
-    text::{bytes, count, duration, list, name, optional, time, yes_no},
+    text::{bytes, count, duration, list, name, optional, release, time, yes_no},
 };
 
 impl Remote<'_> {
@@ -133,10 +133,15 @@ fn show_nodes(out: &Output, nodes: &[NodeStatus]) {
         let state = list(state);
         let ready = optional(it.ready.map(yes_no));
         let roles = list(&it.roles);
-        row![it.node, it.address, state, ready, it.leads, it.replicas, it.zone, roles, it.version]
+        let build =
+            optional(it.duractor.as_ref().map(|number| release(number, it.commit.as_ref())));
+        let NodeStatus { node, address, leads, replicas, zone, version, .. } = it;
+        row![node, address, state, ready, leads, replicas, zone, roles, version, build]
     });
-    let header =
-        ["NODE", "ADDRESS", "STATE", "READY", "LEADS", "REPLICAS", "ZONE", "ROLES", "VERSION"];
+    let header = [
+        "NODE", "ADDRESS", "STATE", "READY", "LEADS", "REPLICAS", "ZONE", "ROLES", "VERSION",
+        "DURACTOR",
+    ];
     out.table(header, rows, "No nodes.");
 }
 

@@ -17,6 +17,7 @@ use crate::prelude::*;
 const COMMANDS: &[(&str, i32, &str)] = &[
     ("status", 0, "1 node failure"),
     ("nodes", 0, "LEADS"),
+    ("nodes", 0, duractor_admin::build_info::LONG_VERSION),
     ("shards", 0, "1, 2, 3"),
     ("versions", 0, "DURACTOR"),
     ("config show", 0, "timing.heartbeat_ms"),

@@ -17,7 +17,7 @@ use crate::tool::nodes;
 ///
 /// Disk speed and background load vary: compare ratios within one run, and use a quiet machine.
 #[derive(Debug, Parser)]
-#[command(name = "bench", version, max_term_width = 100)]
+#[command(name = "bench", version = duractor_admin::build_info::LONG_VERSION, max_term_width = 100)]
 pub(crate) struct Cli {
     #[command(subcommand)]
     pub benchmark: Benchmark,

@@ -47,7 +47,8 @@ use crate::tool::nodes;
 ///
 /// Exits with status 1 if a check fails.
 #[derive(Debug, Parser)]
-#[command(name = "crash", version, max_term_width = 100, args_conflicts_with_subcommands = true)]
+#[command(name = "crash", version = duractor_admin::build_info::LONG_VERSION)]
+#[command(max_term_width = 100, args_conflicts_with_subcommands = true)]
 pub(crate) struct Args {
     #[command(subcommand)]
     pub mode: Option<Mode>,

@@ -39,7 +39,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// seeds), or if `--planted all` skipped bugs that this build cannot plant. Exits with status 2 for
 /// invalid flags, such as naming a bug that this build cannot plant.
 #[derive(Debug, Parser)]
-#[command(version)]
+#[command(version = duractor_admin::build_info::LONG_VERSION)]
 #[command(
     after_help = "Examples:\n  sim --scenario all --seeds 20000         run every scenario\n  \
                   sim --hours 8 --report night.md          run overnight and write a report\n  \

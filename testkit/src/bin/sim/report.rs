@@ -47,7 +47,7 @@ pub(crate) fn page(tallies: &Tallies, took: Duration, processes: usize) -> Strin
     let _ = writeln!(
         page,
         "{minutes:.0} minutes, {processes} at a time, version {}: **{violations} violations**.\n",
-        env!("CARGO_PKG_VERSION")
+        duractor_admin::build_info::LONG_VERSION
     );
     page.push_str(
         "| scenario | seeds | seeds/s per process | acknowledged | checked | violations |\n",
