@@ -6,7 +6,7 @@ use duractor::{
 };
 use duractor_backup::{Backup, Location};
 
-use crate::{prelude::*, privacy::master_key, tier};
+use crate::{prelude::*, privacy::master_key};
 
 /// Flips a bit in each object with this prefix.
 fn flip(site: &Site, prefix: &str) {
@@ -168,19 +168,8 @@ async fn head_is_not_written_with_each_manifest() {
     node.shutdown().await;
 }
 
-/// A wall clock that follows Tokio's.
-struct Paused(Timestamp, tokio::time::Instant);
-
-impl duractor_journal::env::Clock for Paused {
-    fn now(&self) -> Timestamp {
-        self.0.plus(self.1.elapsed())
-    }
-}
-
 async fn start_paused(site: &Site, settings: &BackupSection) -> (Node, Backup) {
-    let clock = Arc::new(Paused(Env::production().clock.now(), tokio::time::Instant::now()));
-    let env = Env { clock, ..tier::inline_env() };
-    let node = site.builder("source").env(env).start().await.unwrap();
+    let node = site.builder("source").env(paused_env()).start().await.unwrap();
     let location = Location::new("memory", site.remote(), None, node.env().clone());
     let backup = Backup::start(&node, location, settings);
     backup.flush().await.unwrap();

@@ -5,6 +5,7 @@
 mod damage;
 mod format;
 mod health;
+mod paused;
 mod prelude;
 mod privacy;
 mod redundant;

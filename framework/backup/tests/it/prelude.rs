@@ -13,4 +13,4 @@ pub(crate) use duractor::{
 };
 pub(crate) use duractor_backup::{BackupError, Target};
 
-pub(crate) use crate::support::*;
+pub(crate) use crate::{paused::*, support::*};

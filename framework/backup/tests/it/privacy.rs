@@ -22,7 +22,7 @@ fn keyring(byte: u8) -> Option<Keyring> {
 
 /// Returns whether an object has the marker, as it is or after decompression.
 fn has_marker(site: &Site) -> bool {
-    let contains = |bytes: &[u8]| bytes.windows(MARKER.len()).any(|it| it == MARKER.as_bytes());
+    let contains = |bytes: &[u8]| has_text(bytes, MARKER);
     site.store.objects().values().any(|object| {
         let body = (object[9] == 0).then(|| &object[10..object.len() - 8]);
         let body = body.map(|body| lz4_flex::decompress_size_prepended(body).unwrap());
@@ -109,9 +109,9 @@ async fn erasure_removes_the_temporary_files_of_a_killed_process() {
 
 /// An entity was erased before its newest events were archived. The next restore point had its
 /// older events and not the erasure, which was a state that never existed.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn point_before_an_erasure_has_no_partial_entity() {
-    let site = Site::new();
+    let site = Site::paused();
     let node = site.node("source").await;
     let backup = site.back_up(&node);
     note::<KEPT>(&node, "a", "first").await;
@@ -164,9 +164,9 @@ async fn erasure_waits_for_an_archiver_that_is_missing() {
 /// Cause: the restored register said that the inbox of a former standby was deleted up to an event
 /// that the new inbox had not reached. Consequence: every purge failed. Fix: only deleted events are
 /// purged.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn erasure_completes_in_a_restored_site_that_becomes_a_standby_again() {
-    let site = Site::new();
+    let site = Site::paused();
     let node = site.node("source").await;
     note::<KEPT>(&node, "a", "1").await;
     node.site_runtime().trim(SiteStream::Inbox, Seq(5), true).await.unwrap();

@@ -172,6 +172,7 @@ pub(crate) struct Site {
     pub(crate) link: Arc<Mutex<Link>>,
     pub(crate) keyring: Option<Keyring>,
     pub(crate) settings: BackupSection,
+    pub(crate) env: Env,
     dir: TempDir,
 }
 
@@ -181,7 +182,12 @@ impl Site {
         let mut settings = BackupSection::default();
         settings.interval_ms = 50;
         (settings.read_back_interval_ms, settings.read_back_per_min) = (0, 0);
-        Self { store, link: Arc::default(), keyring: None, settings, dir }
+        Self { store, link: Arc::default(), keyring: None, settings, env: Env::production(), dir }
+    }
+
+    /// Creates a site for a test that pauses Tokio's clock.
+    pub(crate) fn paused() -> Self {
+        Self { env: crate::paused::paused_env(), ..Self::new() }
     }
 
     pub(crate) fn remote(&self) -> Arc<dyn Store> {
@@ -189,7 +195,7 @@ impl Site {
     }
 
     pub(crate) fn location(&self) -> Location {
-        Location::new("memory", self.remote(), self.keyring.clone(), Env::production())
+        Location::new("memory", self.remote(), self.keyring.clone(), self.env.clone())
     }
 
     pub(crate) fn path(&self, name: impl AsRef<Path>) -> PathBuf {
@@ -199,7 +205,8 @@ impl Site {
     pub(crate) fn builder(&self, name: &str) -> NodeBuilder {
         let mut config = Config::default();
         config.log.segment_bytes = SEGMENT_BYTES;
-        let builder = Node::builder(self.path(name)).storage(&config).shards(3);
+        let builder =
+            Node::builder(self.path(name)).env(self.env.clone()).storage(&config).shards(3);
         let builder = self.keyring.iter().cloned().fold(builder, NodeBuilder::encryption);
         builder.register(Notes::<KEPT>).register(Notes::<DELETING>).register(Notes::<PRIVATE>)
     }
@@ -233,6 +240,10 @@ impl Site {
 
 pub(crate) async fn wait_for_problem(backup: &Backup, text: &str) {
     eventually(async || backup.status().await.unwrap().problems.concat().contains(text)).await;
+}
+
+pub(crate) fn has_text(bytes: &[u8], text: &str) -> bool {
+    memchr::memmem::find(bytes, text.as_bytes()).is_some()
 }
 
 pub(crate) fn copy_dir(from: &Path, to: &Path) {

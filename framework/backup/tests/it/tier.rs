@@ -4,11 +4,10 @@ use duractor::{config::Config, encryption::Keyring};
 use duractor_backup::{BackupSetup, Location, TierLocation, Unowned};
 use duractor_journal::{
     AppendBatch, CommitStatus, JournalError, LogReader, NewEvent, Position, RequestId,
-    env::Offload,
     record::Request,
     tier::{GRACE, RENEWAL, TierStatus},
 };
-use futures_util::{StreamExt, future::BoxFuture};
+use futures_util::StreamExt;
 
 use crate::{prelude::*, privacy::master_key};
 
@@ -23,23 +22,6 @@ fn config(url: &str) -> Config {
     config.tier.local_bytes = LOCAL_BYTES;
     config.tier.cache_bytes = 128 << 10;
     config
-}
-
-/// Runs the log's workers as tasks, so that they follow the paused clock.
-struct Inline;
-
-impl Offload for Inline {
-    fn run(&self, job: Box<dyn FnOnce() + Send>) {
-        job();
-    }
-
-    fn worker(&self, _: &str, work: BoxFuture<'static, ()>) {
-        tokio::spawn(work);
-    }
-}
-
-pub(crate) fn inline_env() -> Env {
-    Env { offload: Arc::new(Inline), ..Env::production() }
 }
 
 fn builder(site: &Site, name: &str) -> NodeBuilder {
@@ -110,7 +92,7 @@ pub(crate) async fn check(node: &Node, rounds: usize) {
 }
 
 fn stores(site: &Site, text: &str) -> bool {
-    site.store.objects().values().any(|it| it.windows(text.len()).any(|it| it == text.as_bytes()))
+    site.store.objects().values().any(|it| has_text(it, text))
 }
 
 async fn purge(node: &Node) -> Result<u64, JournalError> {

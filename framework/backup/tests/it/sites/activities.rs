@@ -76,7 +76,7 @@ fn order(node: &Node) -> EntityRef<Order> {
     node.entity("1").unwrap()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_standby_calls_nothing_until_it_is_promoted() {
     let (net, disks) = setup();
     let service = Service::default();
@@ -90,9 +90,9 @@ async fn a_standby_calls_nothing_until_it_is_promoted() {
     stop([a, b]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_paused_copy_calls_nothing_until_its_work_is_resumed() {
-    let disks = Disks::new();
+    let disks = Disks::paused();
     let service = Service::default();
     let a = service.builder(&disks, "a").start().await.unwrap();
     order(&a).ask(Pay(true)).await.unwrap();

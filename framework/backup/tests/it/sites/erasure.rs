@@ -16,7 +16,8 @@ use duractor_snapshot::{Retention, Snapshot};
 use futures_util::StreamExt;
 
 use super::{
-    caught_up, contains, has_problem, has_role, promote, settings, setup, stale, stop, until,
+    Network, caught_up, contains, has_problem, has_role, promote, settings, setup, stale, stop,
+    until,
 };
 use crate::{prelude::*, support::Site as Disks};
 
@@ -52,7 +53,7 @@ async fn completes(node: &Node, entity: &EntityId) {
     eventually(is_complete).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_erasure_is_complete_once_the_standby_has_purged_it() {
     let (net, disks) = setup();
     let (a, _) = net.start_with(builder(&disks, "a"), one_of_two("a", ""), None).await;
@@ -73,7 +74,7 @@ async fn an_erasure_is_complete_once_the_standby_has_purged_it() {
 }
 
 /// The source hides an erased entity's events even from a cut that precedes the erasure.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_standby_applies_no_cut_without_the_erasure_that_hid_its_events() {
     let (net, disks) = setup();
     let (a, _) = net.start_with(builder(&disks, "a").shards(1), one_of_two("a", ""), None).await;
@@ -98,14 +99,14 @@ async fn a_standby_applies_no_cut_without_the_erasure_that_hid_its_events() {
 }
 
 /// An erasure destroys the entity's key, also for backups that a standby has yet to read.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_standby_applies_no_backup_without_the_erasure_that_destroyed_a_key() {
     let (net, disks) = setup();
     let (a, _) = net.start_with(builder(&disks, "a"), one_of_two("a", ""), None).await;
     let backup = disks.back_up(&a);
     note::<PRIVATE>(&a, "k", "old").await;
     backup.create().await.unwrap();
-    let mut far = Disks::new();
+    let mut far = Disks::paused();
     far.store = disks.store.clone();
     let (b, site) =
         net.start_with(builder(&far, "b"), one_of_two("b", "a"), Some(far.location())).await;
@@ -135,7 +136,7 @@ async fn a_standby_applies_no_backup_without_the_erasure_that_destroyed_a_key() 
     stop([b]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_erasure_stops_waiting_for_a_site_that_is_removed_from_the_peers() {
     let (net, disks) = setup();
     let (a, _) = net.start_with(builder(&disks, "a"), one_of_two("a", ""), None).await;
@@ -151,7 +152,7 @@ async fn an_erasure_stops_waiting_for_a_site_that_is_removed_from_the_peers() {
     stop([a]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_erasure_reaches_a_fenced_primary_and_its_backups() {
     let (net, disks) = setup();
     let (a, _) = net.start_with(builder(&disks, "a"), one_of_two("a", ""), None).await;
@@ -195,7 +196,7 @@ async fn erase(node: &Node, key: &str) {
 }
 
 /// A fenced site accepts no commands, and does not receive the primary's redaction.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_erasure_reaches_the_coordinators_of_a_fenced_site() {
     let (net, disks) = setup();
     let (a, _) = net.start_with(builder(&disks, "a"), one_of_two("a", ""), None).await;
@@ -219,7 +220,7 @@ async fn an_erasure_reaches_the_coordinators_of_a_fenced_site() {
 /// A failed attempt of an earlier owner can leave a snapshot that the present owner lacks.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_fenced_cluster_purges_the_snapshots_of_an_earlier_attempt() {
-    let (net, disks) = setup();
+    let (net, disks) = (Arc::<Network>::default(), Disks::new());
     let addresses: Vec<_> = free_addresses(3).unwrap().iter().map(ToString::to_string).collect();
     let start = async |at: usize| {
         let config = Loader::new()
@@ -269,7 +270,7 @@ async fn a_fenced_cluster_purges_the_snapshots_of_an_earlier_attempt() {
 }
 
 /// A first copy has the events of an entity before the snapshot that they follow.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_erasure_reaches_a_standby_that_was_fenced_during_its_first_copy() {
     let (net, disks) = setup();
     let (a, _) = net.start_with(builder(&disks, "a"), one_of_two("a", ""), None).await;
@@ -326,7 +327,7 @@ impl Sink<Noted> for Database {
 }
 
 /// A site's list of read models is lost with its disks, but their database is not.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_rebuilt_site_names_an_earlier_read_model_only_if_it_registers_that_version() {
     for (registered, missed) in [(&[1, 2][..], &["notes (version 1)"][..]), (&[2], &[])] {
         let ((net, disks), database) = (setup(), Database::default());
@@ -362,10 +363,10 @@ async fn a_rebuilt_site_names_an_earlier_read_model_only_if_it_registers_that_ve
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_standby_without_a_key_refuses_encrypted_data() {
     let (net, plain) = setup();
-    let mut encrypted = Disks::new();
+    let mut encrypted = Disks::paused();
     let key: Vec<u8> = (0..32).map(|n: u8| n.wrapping_mul(37)).collect();
     let keyring = Keyring::new(MasterKey::from_bytes(&key).unwrap(), &Env::production());
     encrypted.keyring = Some(keyring.unwrap());

@@ -117,7 +117,7 @@ async fn caught_up(site: &Site) {
 }
 
 fn setup() -> (Arc<Network>, Disks) {
-    (Arc::default(), Disks::new())
+    (Arc::default(), Disks::paused())
 }
 
 async fn stale<const KIND: usize>(node: &Node, key: &str) -> Vec<String> {
@@ -140,9 +140,7 @@ async fn promote(site: &Site) {
 fn contains(path: &Path, text: &str) -> bool {
     match fs::read_dir(path) {
         Ok(entries) => entries.flatten().any(|entry| contains(&entry.path(), text)),
-        Err(_) => {
-            fs::read(path).is_ok_and(|it| it.windows(text.len()).any(|it| it == text.as_bytes()))
-        }
+        Err(_) => fs::read(path).is_ok_and(|it| has_text(&it, text)),
     }
 }
 

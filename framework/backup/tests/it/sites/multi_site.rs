@@ -85,9 +85,9 @@ async fn tag(node: &Node, text: &str) -> Result<Vec<String>, AskError> {
     node.entity::<Tags>("k")?.ask(Note(text.into())).await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn concurrent_writes_are_merged() {
-    let (net, disks) = (Arc::<Network>::default(), Disks::new());
+    let (net, disks) = (Arc::<Network>::default(), Disks::paused());
     let (a, _) = net.start(builder(&disks, "a"), "a", "").await;
     let (b, site) = net.start(builder(&disks, "b"), "b", "a").await;
     caught_up(&site).await;
@@ -117,9 +117,9 @@ async fn concurrent_writes_are_merged() {
     stop([a, b]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_cannot_be_merged_is_rejected() {
-    let disks = Disks::new();
+    let disks = Disks::paused();
     let node = builder(&disks, "a").start().await.unwrap();
     for text in ["delete", "remind"] {
         assert!(matches!(tag(&node, text).await, Err(AskError::MultiSite { .. })), "{text}");
@@ -135,7 +135,7 @@ async fn what_cannot_be_merged_is_rejected() {
     assert!(matches!(deleting.start().await, Err(NodeError::MultiSiteDeletesEvents { .. })));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_kind_cannot_change_its_setting() {
     let (net, disks) = setup();
     for (name, was) in [("a", true), ("single", false)] {
@@ -157,7 +157,7 @@ async fn a_kind_cannot_change_its_setting() {
     stop([a, b]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_migration_waits_for_the_last_multi_site_writes() {
     let (net, disks) = setup();
     let (a, _) = net.start(builder(&disks, "a"), "a", "").await;
@@ -173,7 +173,7 @@ async fn a_migration_waits_for_the_last_multi_site_writes() {
     stop([a, b]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn events_of_a_site_that_was_rolled_back_are_not_merged() {
     let (net, disks) = setup();
     let (a, site_a) = net.start(builder(&disks, "a"), "a", "").await;
@@ -192,7 +192,7 @@ async fn events_of_a_site_that_was_rolled_back_are_not_merged() {
     stop([a, b]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn idle_sites_stop_writing() {
     let (net, disks) = setup();
     let (a, _) = net.start(builder(&disks, "a"), "a", "").await;

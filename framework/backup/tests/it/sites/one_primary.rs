@@ -31,7 +31,7 @@ async fn assert_refers_to(node: &Node, primary: &str) {
     assert!(error.to_string().contains(&format!("the site {primary} at")), "{error}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_restarted_former_primary_accepts_no_write() {
     let (net, disks) = setup();
     let (a, b, site) = pair(&net, &disks).await;
@@ -45,7 +45,7 @@ async fn a_restarted_former_primary_accepts_no_write() {
     stop([a, b]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_primary_waits_for_a_silent_peer_only_as_long_as_configured() {
     let (net, disks) = setup();
     let mut waiting = settings("a", "");
@@ -58,19 +58,17 @@ async fn a_primary_waits_for_a_silent_peer_only_as_long_as_configured() {
     stop([a]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_does_not_run_the_replication_accepts_no_write() {
-    let disks = Disks::new();
+    let disks = Disks::paused();
     let a = disks.builder("a").site(settings("a", "")).start().await.unwrap();
-    tokio::time::pause();
     let error = ask::<KEPT>(&a, "k", "x").timeout(Duration::from_secs(3600)).await.unwrap_err();
-    tokio::time::resume();
     assert!(error.to_string().contains("start_with_admin"), "{error}");
     assert!(!a.leader().is_leader());
     stop([a]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_forced_promotion_stops_a_primary_that_responds() {
     let (net, disks) = setup();
     let (a, b, site) = pair(&net, &disks).await;
@@ -83,7 +81,7 @@ async fn a_forced_promotion_stops_a_primary_that_responds() {
     stop([a, b]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_restored_former_primary_is_fenced() {
     for is_cut_off in [false, true] {
         let (net, disks) = setup();
@@ -124,7 +122,7 @@ impl SiteLink for SlowRival {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_restored_former_primary_waits_for_a_rival_that_is_slow() {
     let (net, disks) = setup();
     let (a, b, site) = pair(&net, &disks).await;
@@ -140,7 +138,7 @@ async fn a_restored_former_primary_waits_for_a_rival_that_is_slow() {
     stop([a, b]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_restored_primary_serves_and_its_standby_does_not_continue() {
     let (net, disks) = setup();
     let (a, b, site) = pair(&net, &disks).await;
@@ -154,7 +152,7 @@ async fn a_restored_primary_serves_and_its_standby_does_not_continue() {
     stop([a, b]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_promoted_standby_is_still_the_primary_after_a_restore() {
     let (net, disks) = setup();
     let (a, b, site) = pair(&net, &disks).await;
@@ -173,7 +171,7 @@ async fn a_promoted_standby_is_still_the_primary_after_a_restore() {
     stop([a, b]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_empty_replacement_does_not_become_a_second_primary() {
     let (net, disks) = setup();
     let (a, b, site) = pair(&net, &disks).await;
@@ -195,7 +193,7 @@ async fn an_empty_replacement_does_not_become_a_second_primary() {
     stop([a, b, c]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn of_two_unrelated_primaries_the_later_one_yields() {
     let (net, disks) = setup();
     let used = disks.node("used").await;
@@ -217,7 +215,7 @@ async fn of_two_unrelated_primaries_the_later_one_yields() {
     stop([a, b, c]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_standby_does_not_continue_from_an_old_copy_of_its_source() {
     let (net, disks) = setup();
     let (a, b, site) = pair(&net, &disks).await;
@@ -243,7 +241,7 @@ async fn a_standby_does_not_continue_from_an_old_copy_of_its_source() {
     stop([a, b]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_standby_does_not_continue_from_the_backups_of_an_old_copy() {
     let (net, disks) = setup();
     let mut unlisted = settings("b", "a");

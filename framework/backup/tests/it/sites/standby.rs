@@ -27,7 +27,7 @@ async fn append(node: &Node, entity: EntityId, event: NewEvent) {
     journal.append(batch).await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_standby_does_not_retry_a_transaction_with_a_request_id() {
     let (net, disks) = setup();
     let (a, _) = net.start(disks.builder("a"), "a", "").await;
@@ -47,7 +47,7 @@ async fn a_standby_does_not_retry_a_transaction_with_a_request_id() {
     stop([a, b]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn roles_and_tokens_follow_a_switchover_and_outlast_the_settings() {
     let ((net, disks), runs) = (setup(), Arc::new(Mutex::new(Vec::new())));
     let builder = |name: &'static str| {
@@ -91,9 +91,9 @@ async fn roles_and_tokens_follow_a_switchover_and_outlast_the_settings() {
     assert!(runs.len() >= 3 && runs.is_sorted_by(|a, b| a.0 <= b.0 && a.1 < b.1), "{runs:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_standby_follows_backups_and_takes_its_own_once_promoted() {
-    let ((net, disks), other) = (setup(), Disks::new());
+    let ((net, disks), other) = (setup(), Disks::paused());
     // The primary needs no site settings for this.
     let a = disks.node("a").await;
     note::<PRIVATE>(&a, "k", "1").await;
@@ -115,7 +115,7 @@ async fn a_standby_follows_backups_and_takes_its_own_once_promoted() {
 
 /// Cause: an emptied location reuses the numbers of its manifests. Consequence: a standby continued
 /// at its old number, and silently lacked the events before it. Fix: each chain has a random id.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_standby_starts_over_if_its_backups_were_emptied() {
     let (net, disks) = setup();
     let a = disks.node("a").await;
@@ -145,7 +145,7 @@ async fn a_standby_starts_over_if_its_backups_were_emptied() {
     stop([a, b]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_standby_changes_its_source_and_is_fenced_if_it_is_ahead_of_the_new_primary() {
     let (net, disks) = setup();
     let (a, _) = net.start(disks.builder("a"), "a", "").await;
@@ -168,7 +168,7 @@ async fn a_standby_changes_its_source_and_is_fenced_if_it_is_ahead_of_the_new_pr
     stop([b, c]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn of_two_promoted_standbys_only_one_stays_the_primary() {
     let (net, disks) = setup();
     let (a, _) = net.start(disks.builder("a"), "a", "").await;
@@ -186,7 +186,7 @@ async fn of_two_promoted_standbys_only_one_stays_the_primary() {
     stop(nodes).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn verification_finds_a_changed_event_before_and_after_its_scan() {
     for is_after_scan in [false, true] {
         let (net, disks) = setup();
@@ -234,7 +234,7 @@ impl Handle<Note> for Numbers {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_standby_rejects_own_data_other_shapes_and_a_replaced_source() {
     let (net, disks) = setup();
     let (a, _) = net.start(disks.builder("a"), "a", "").await;
@@ -248,7 +248,9 @@ async fn a_standby_rejects_own_data_other_shapes_and_a_replaced_source() {
     let used = disks.node("used").await;
     assert_eq!(note::<KEPT>(&used, "k", "").await, ["mine"]);
 
-    let (c, site) = net.start(Node::builder(disks.path("c")).register(Numbers), "c", "a").await;
+    let (c, site) = net
+        .start(Node::builder(disks.path("c")).env(disks.env.clone()).register(Numbers), "c", "a")
+        .await;
     has_problem(&site, "another shape").await;
     assert!(matches!(site.promote(Promotion::default()).await, Err(SiteError::Rejected(_))));
     assert!(matches!(site.answer(b"\x01\xff").await, Err(SiteError::Rejected(_))));
@@ -285,7 +287,7 @@ impl Sink<Noted> for Seen {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_erasure_reaches_the_files_and_the_read_model_of_a_standby() {
     let ((net, disks), seen, mut plain) = (setup(), Seen::default(), settings("b", "a"));
     plain.compress = false;
@@ -306,7 +308,7 @@ const STREAMS: [SiteStream; 3] = [SiteStream::Inbox, SiteStream::Progress, SiteS
 /// The names and payloads of the events of each stream.
 type Fixture = Vec<Vec<(String, Vec<u8>)>>;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_delayed_standby_in_format_1_applies_its_inbox_when_promoted() {
     let (net, disks) = setup();
     let fixture = fs::read(Path::new(GOLDEN).join("standby-1.bin")).unwrap();
@@ -329,7 +331,7 @@ async fn a_delayed_standby_in_format_1_applies_its_inbox_when_promoted() {
     stop([b]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 #[ignore = "writes the fixture for a new format to tests/golden/standby-new.bin"]
 async fn write_fixture() {
     let ((net, disks), mut delayed) = (setup(), settings("b", "a"));
@@ -355,7 +357,7 @@ async fn write_fixture() {
 mod slow {
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     #[ignore = "slow; .ci/full runs it"]
     async fn a_switchover_names_the_source_that_holds_it_back() {
         let (net, disks) = setup();
@@ -379,7 +381,7 @@ mod slow {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_standby_follows_redundant_backups_again_once_enough_locations_return() {
     let (net, disks) = setup();
     let backups = || crate::redundant::location(&disks);

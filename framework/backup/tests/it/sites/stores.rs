@@ -16,7 +16,7 @@ impl Storable for Text {
     const KIND: &'static str = "text";
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_standby_serves_stale_reads_of_each_tenants_store() {
     let (net, disks) = setup();
     let (a, _) = net.start(disks.builder("a").store::<Text>(), "a", "").await;

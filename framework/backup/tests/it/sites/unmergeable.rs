@@ -118,7 +118,7 @@ async fn has_stored(node: &Node, key: &str, count: u64) {
 /// Cause: an event on which `apply` panicked failed its whole page, which was then read again for
 /// ever. Consequence: no other multi-site entity was replicated. Fix: the event is stored, which
 /// quarantines its entity.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_panic_in_apply_quarantines_one_entity_and_keeps_its_events() {
     type Broken = List<Old, true>;
     let (net, disks) = setup();
@@ -167,7 +167,7 @@ async fn a_panic_in_apply_quarantines_one_entity_and_keeps_its_events() {
 
 /// Cause: any error of one entity failed its whole page. Consequence: no other multi-site entity
 /// was replicated. Fix: only that entity's events are read again.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn entities_that_cannot_take_an_event_wait_alone() {
     let (net, disks) = setup();
     let complete = |name| (&net, disks.builder(name).register::<Extra>(List(SOON, PhantomData)));
@@ -206,7 +206,7 @@ async fn entities_that_cannot_take_an_event_wait_alone() {
     stop([a, b]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_entity_catches_up_once_it_is_no_longer_busy() {
     let (net, disks) = setup();
     let at = |name| (&net, disks.builder(name));
