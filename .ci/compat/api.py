@@ -26,6 +26,11 @@ DECLARATION = re.compile(r"(struct|enum|union|trait|type)\b")
 MAX_ROOT_ITEMS = 50
 
 
+def is_promised(fact: Fact) -> bool:
+    """Returns whether a new fact must be listed. Plumbing in a `__private` module is exempt."""
+    return fact.text != HIDDEN and "__private" not in fact.subject.split("::")
+
+
 def choose_names(workspace: dict[str, Crate], listed: set[str]) -> dict[Key, str]:
     """Chooses the public path that stands for each type and trait.
 
@@ -306,12 +311,12 @@ def check(metadata: Json, update: bool, quick: bool) -> list[str]:
             grown: Listing = released[name]
             for gate, features in gates(library).items():
                 new = facts[name, features] - grown.keys()
-                grown.update((fact, gate) for fact in new if fact.text != HIDDEN)
+                grown.update((fact, gate) for fact in new if is_promised(fact))
             listing.write(name, grown)
     if not update:
         for name, library in found.items():
             new = facts[name, frozenset(library.features)] - released[name].keys()
-            problems += [listing.unlisted(fact) for fact in sorted(new) if fact.text != HIDDEN]
+            problems += [listing.unlisted(fact) for fact in sorted(new) if is_promised(fact)]
     if (count := documented_root_items(workspace["duractor"])) > MAX_ROOT_ITEMS:
         problems.append(f"duractor: the root documents {count} items; move some into modules")
     print(f"API: checked {len(required)} facts about {len(found)} crates; {count} root items")

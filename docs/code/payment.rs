@@ -1,5 +1,5 @@
 // The rest of the example in activities.md, and a run in a named tenant.
-use duractor::{Tenant, prelude::*};
+use duractor::{prelude::*, tenant::Tenant};
 
 #[derive(Clone, Default)]
 struct Payments(std::sync::Arc<std::sync::atomic::AtomicBool>);

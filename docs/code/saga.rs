@@ -1,5 +1,5 @@
 // The entities of the saga in messages.md, and a run of its compensation in a named tenant.
-use duractor::{Outcome, Tenant, prelude::*};
+use duractor::{entities::Outcome, prelude::*, tenant::Tenant};
 
 #[derive(Default, serde::Serialize, serde::Deserialize)]
 struct OrderState {

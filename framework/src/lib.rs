@@ -61,51 +61,65 @@
 //! # }
 //! ```
 //!
-//! A handler that does not reply fails to compile:
-//!
-//! ```compile_fail,E0308
-//! # use duractor::prelude::*;
-//! # #[derive(Event)] enum Changed { Added { by: i64 } }
-//! # #[derive(Command)] #[command(reply = i64)] struct Add { by: i64 }
-//! # struct Counter;
-//! # impl EventSourced for Counter {
-//! #     const KIND: &'static str = "counter";
-//! #     type State = i64;
-//! #     type Event = Changed;
-//! #     type Commands = (Add,);
-//! #     fn apply(_: &mut i64, _: &Changed) {}
-//! # }
-//! impl Handle<Add> for Counter {
-//!     fn handle(&self, _: &i64, add: Add, _: &Context) -> Effect<Self, i64> {
-//!         Effect::persist(Changed::Added { by: add.by })
-//!     }
-//! }
-//! ```
-//!
 //! # Where to look
 //!
-//! | To | See |
+//! The [`prelude`] has all that the example above uses. Everything else is in a module.
+//!
+//! ## Entities
+//!
+//! | To | Start with | Module |
+//! |---|---|---|
+//! | define an entity | [`EventSourced`], [`Handle`], [`Effect`] | [`entities`] |
+//! | store only an entity's latest state | [`DurableState`] | [`entities`] |
+//! | define events and commands, and change them later | [`Event`], [`Command`] | [`codec`] |
+//! | test that a release reads the data of earlier ones | [`SchemaFile`](schema::SchemaFile) | [`schema`] |
+//! | send a command | [`Node::entity`], [`EntityRef`] | [`entities`] |
+//! | send a command from outside the cluster | [`Client`](client::Client) | [`client`] |
+//! | decide whether to retry a failed command | [`AskError::commit_status`], [`AskError::is_transient`] | |
+//! | attach a correlation id or a trace context | [`Metadata`](entities::Metadata), [`Tracer`](entities::Tracer) | [`entities`] |
+//! | change several entities atomically | [`Node::transaction`] | [`transaction`] |
+//! | keep the entities of different customers apart | [`Node::tenant`] | [`tenant`] |
+//! | check that simulation tests reach a rare code path | [`sometimes!`] | |
+//!
+//! ## Services
+//!
+//! | To | Start with | Module |
+//! |---|---|---|
+//! | call an outside system | [`NodeBuilder::activity`] | [`activity`] |
+//! | write a long process as an async function | [`NodeBuilder::workflow`] | [`workflow`] |
+//! | keep values by key, without events | [`Store`](store::Store) | [`store`] |
+//! | follow one entity as it changes | [`EntityRef::watch`] | [`watch`] |
+//! | list entities, or read stored events and past states | [`Node::keys`], [`EventQuery`](query::EventQuery) | [`query`] |
+//! | build a read model | [`NodeBuilder::projection`] | [`projection`] |
+//! | run one task, or a fixed number, across the cluster | [`NodeBuilder::singleton`], [`NodeBuilder::workers`] | [`coordination`] |
+//! | run a task on a schedule, or only on the leader | [`NodeBuilder::scheduled`], [`NodeBuilder::leader_handler`] | [`coordination`] |
+//! | use distributed locks | [`Node::lock`] | [`coordination`] |
+//! | run a ractor actor as a singleton | [`NodeBuilder::singleton_actor`] | [`actor`] |
+//!
+//! ## Operations
+//!
+//! | To | Start with | Module |
+//! |---|---|---|
+//! | configure and start a node | [`Node::builder`], [`Node::clustered`], [`EntitySettings`] | [`config`] |
+//! | add, drain and remove nodes | [`Node::cluster`] | [`cluster`] |
+//! | read metrics, and react to failures | [`Node::metrics`], [`Node::events`] | [`monitoring`] |
+//! | inspect entities without their Rust types | [`Node::inspect`] | [`inspect`] |
+//! | erase a person's data | [`EntityRef::erase`] | [`erasure`] |
+//! | export and import events | [`Node::export`] | [`export`] |
+//! | encrypt stored data | [`Keyring`](encryption::Keyring) | [`encryption`] |
+//! | replicate to another cluster | [`NodeBuilder::site`] | [`site`] |
+//! | supply your own journal, transport or restore | [`Journal`](storage::Journal) | [`storage`], [`link`], [`restore`] |
+//!
+//! ## Other crates
+//!
+//! | To | Add |
 //! |---|---|
-//! | define an entity | [`EventSourced`], [`Handle`], [`Effect`]; [`DurableState`] to store only the latest state |
-//! | define its events and commands | [`Event`] and [`codec::event`], [`Command`]; [`schema`] to test their encoding |
-//! | send commands | [`Node::entity`], [`EntityRef`], [`Ask`] |
-//! | send commands from a process outside the cluster | [`client`] |
-//! | attach a correlation id or a trace context to commands and events | [`entities::Metadata`], [`entities::Tracer`] |
-//! | call an outside system, or write a long process as an async function | [`activity`], [`workflow`] |
-//! | follow one entity as it changes | [`watch`] |
-//! | keep values by key, without events | [`store::Store`] |
-//! | list all entities of a kind | [`Node::keys`] |
-//! | build a read model over all entities of a kind | [`projection`], [`NodeBuilder::projection`] |
-//! | keep the entities of different customers apart | [`tenant`], [`Node::tenant`] |
-//! | run one task, or a fixed number of tasks, across the cluster | [`NodeBuilder::singleton`], [`NodeBuilder::workers`] |
-//! | run a ractor actor as a singleton, or keep existing ones compiling | [`actor`] |
-//! | run a task on a schedule | [`NodeBuilder::scheduled`], [`coordination::Schedule`] |
-//! | run work only on the leader | [`coordination::Leader`], [`NodeBuilder::leader_handler`] |
-//! | react to failures and other changes in the cluster | [`Node::events`] |
-//! | use distributed locks | [`Node::lock`], [`coordination`] |
-//! | check whether a failed command took effect, and whether to retry | [`AskError::commit_status`], [`AskError::is_transient`] |
-//! | configure limits and snapshots | [`EntitySettings`], [`NodeBuilder`] |
-//! | check that simulation tests reach a rare code path | [`sometimes!`] |
+//! | test entities, and simulate clusters under faults | `duractor-testkit` |
+//! | serve the admin API, the dashboard and Prometheus metrics | `duractor-admin` |
+//! | serve entities over HTTP | `duractor-gateway` |
+//! | keep read models in redb, PostgreSQL or Valkey | `duractor-sinks` |
+//! | back up to object storage | `duractor-backup` |
+//! | store the events in PostgreSQL | `duractor-postgres` |
 //!
 //! # How a command is processed
 //!
@@ -285,7 +299,8 @@ pub mod prelude {
     };
 }
 
-/// Items used by derive-generated code. Not public API.
+/// Plumbing for derive-generated code and for Duractor's other crates. Items that are added here
+/// are outside the compatibility promise, and can change in any release.
 #[doc(hidden)]
 pub mod __private {
     pub use crate::codec::{
@@ -308,7 +323,7 @@ pub mod __private {
     };
 }
 
-// For Duractor's other crates.
+// Released plumbing for Duractor's other crates. Add new plumbing to `__private`.
 #[doc(hidden)]
 pub mod data_files {
     pub use crate::cluster::data_dir::files::{parse_format, read_file, write_atomically};

@@ -6,7 +6,7 @@
 //!
 //! - Wrap the type in [`Json`]. This works everywhere.
 //! - In a type that derives serde's traits, such as a state or a struct inside an event, put
-//!   `#[serde(with = "duractor::json")]` on the field.
+//!   `#[serde(with = "duractor::codec::json")]` on the field.
 //!
 //! Commands and replies need neither.
 //!
@@ -21,7 +21,7 @@
 //! # Examples
 //!
 //! ```
-//! use duractor::{Event, Json};
+//! use duractor::{Event, codec::json::Json};
 //! use serde::{Deserialize, Serialize};
 //! use serde_json::{Value, json};
 //!
@@ -32,13 +32,13 @@
 //!
 //! #[derive(Default, Serialize, Deserialize)]
 //! struct Notebook {
-//!     #[serde(with = "duractor::json")]
+//!     #[serde(with = "duractor::codec::json")]
 //!     latest: Value,
 //! }
 //!
 //! let noted = Noted { details: Json(json!({ "gift": true })) };
 //! assert_eq!(Noted::decode("Noted", 1, &noted.encode()?)?, [noted]);
-//! # Ok::<(), duractor::CodecError>(())
+//! # Ok::<(), duractor::codec::CodecError>(())
 //! ```
 
 use std::{
@@ -102,7 +102,7 @@ impl<'de, T: DeserializeOwned> Deserialize<'de> for Json<T> {
     }
 }
 
-/// Serializes a field marked with `#[serde(with = "duractor::json")]`.
+/// Serializes a field marked with `#[serde(with = "duractor::codec::json")]`.
 ///
 /// # Errors
 ///
@@ -119,7 +119,7 @@ where
     serializer.serialize_newtype_struct(JSON_NEWTYPE, &to_text(value).map_err(ser::Error::custom)?)
 }
 
-/// Deserializes a field marked with `#[serde(with = "duractor::json")]`.
+/// Deserializes a field marked with `#[serde(with = "duractor::codec::json")]`.
 ///
 /// # Errors
 ///

@@ -16,6 +16,27 @@ use crate::{
 };
 
 /// A handler for one command type of an entity.
+///
+/// A handler that does not reply fails to compile:
+///
+/// ```compile_fail,E0308
+/// # use duractor::prelude::*;
+/// # #[derive(Event)] enum Changed { Added { by: i64 } }
+/// # #[derive(Command)] #[command(reply = i64)] struct Add { by: i64 }
+/// # struct Counter;
+/// # impl EventSourced for Counter {
+/// #     const KIND: &'static str = "counter";
+/// #     type State = i64;
+/// #     type Event = Changed;
+/// #     type Commands = (Add,);
+/// #     fn apply(_: &mut i64, _: &Changed) {}
+/// # }
+/// impl Handle<Add> for Counter {
+///     fn handle(&self, _: &i64, add: Add, _: &Context) -> Effect<Self, i64> {
+///         Effect::persist(Changed::Added { by: add.by })
+///     }
+/// }
+/// ```
 #[diagnostic::on_unimplemented(
     message = "`{Self}` does not handle `{C}`",
     label = "add `impl Handle<{C}> for {Self}`"
