@@ -168,7 +168,7 @@ async fn received_checkpoint_is_encrypted_with_the_receivers_key() {
 #[tokio::test]
 async fn version_3_golden_files_open() {
     for (name, keys) in [("log-v3-compressed", None), ("log-v3-encrypted", keyring(1))] {
-        let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name);
+        let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(name);
         if !golden.exists() && std::env::var_os("DURACTOR_WRITE_GOLDEN").is_some() {
             let mut config = config(&golden, keys.clone());
             config.compress = Some(true);

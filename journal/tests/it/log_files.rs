@@ -190,7 +190,7 @@ async fn write_sample(dir: &Path) {
 }
 
 fn golden_dir() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/log-v2")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/log-v2")
 }
 
 fn segment(dir: &Path, id: u64) -> PathBuf {

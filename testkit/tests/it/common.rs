@@ -1,5 +1,7 @@
 //! Shared imports, commands and helpers. Test modules begin with `use crate::common::*`.
 
+#![allow(dead_code, unused_imports, reason = "`testkit_it` and `services_it` each use a part")]
+
 use std::panic::{AssertUnwindSafe, catch_unwind};
 pub(crate) use std::{
     collections::{BTreeMap, BTreeSet, HashMap},

@@ -79,7 +79,7 @@ fn query(files: &Arc<Files>, filter: &Filter, from: u64) -> (Vec<u64>, Backlog) 
 /// Users have this format on disk. Never change the file.
 #[test]
 fn index_matches_golden_bytes() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/event-index-v1.sealed");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/event-index-v1.sealed");
     let made = build(120);
     let mut bytes = vec![0; made.len as usize];
     made.file.read_exact_at(0, &mut bytes).unwrap();

@@ -1,0 +1,34 @@
+//! Tests of Duractor's services and cluster behavior on simulated nodes. They use the test kit as an
+//! application does, without the scenarios and the tools.
+
+#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
+
+extern crate lean_testkit as duractor_testkit;
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+mod activities;
+mod activity_results;
+mod actors;
+mod cluster_changes;
+#[path = "../../tests/it/common.rs"]
+mod common;
+mod crowds;
+mod failover;
+mod growing;
+mod handoff;
+mod impaired_disk;
+mod mirror;
+mod model;
+mod readiness;
+mod readme;
+mod recovery;
+mod scale;
+mod scrub;
+mod splits;
+mod subscription;
+mod watch;
+mod witness;
+mod workflow_releases;
+mod workflows;

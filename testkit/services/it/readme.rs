@@ -1,0 +1,6 @@
+//! The README's simulation test.
+
+use duractor::prelude::*;
+
+include!("../../../docs/code/counter.rs");
+include!("../../../docs/code/counter_test.rs");
