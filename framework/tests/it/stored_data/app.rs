@@ -4,7 +4,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use duractor::{
     BoxError, Chunk, DurableState, Env, Projection, Replace, RequestId, Singleton, Timestamp,
-    cluster::ClusterComponents, config::Loader, prelude::*,
+    cluster::ClusterComponents, config::Loader, entities::Metadata, prelude::*,
 };
 use duractor_journal::{env::Clock, transport::memory::MemoryNetwork};
 use serde::{Deserialize, Serialize};
@@ -40,6 +40,11 @@ pub(super) const DELIVERED_INCREMENT: u64 = 500;
 /// Returns the request id of the `n`th deposit or increment.
 pub(super) fn request_id(n: u64) -> RequestId {
     RequestId::new(&format!("request-{n}")).unwrap()
+}
+
+/// Returns the metadata with which a gateway binds a request id to a deposit of `cents`.
+pub(super) fn digest(cents: u64) -> Metadata {
+    Metadata::new().with_request_digest(&cents.to_le_bytes())
 }
 
 /// Something that the application did in the background.

@@ -2,10 +2,10 @@
 
 use std::{fs, path::Path};
 
-use duractor::{EntityId, Node, Seq};
+use duractor::{EntityId, Node, Seq, config::Config};
 
 use super::{
-    app::{App, Counter, Increment, Mode, TIMEOUT},
+    app::{App, Counter, Increment, Mode, SEGMENT_BYTES, TIMEOUT},
     archive,
 };
 
@@ -35,7 +35,9 @@ async fn coordinator(node: &Node) -> (Seq, Seq) {
 
 pub(super) async fn write(root: &Path) {
     let (app, _activity) = App::new(Mode::Write);
-    let node = app.node(root).start().await.unwrap();
+    let mut config = Config::default();
+    (config.log.segment_bytes, config.log.unsealed_segments) = (SEGMENT_BYTES, 1);
+    let node = app.node(root).storage(&config).start().await.unwrap();
     for _ in 0..TRANSACTIONS {
         increment(&node).await;
     }
@@ -44,8 +46,13 @@ pub(super) async fn write(root: &Path) {
 
 #[tokio::test]
 async fn shared_coordinator_recovers_from_its_snapshot() {
+    check("coordinators.bin").await;
+    check("98f1b5a0-coordinators.bin").await;
+}
+
+async fn check(file: &str) {
     let (root, dir) = (tempfile::tempdir().unwrap(), env!("CARGO_MANIFEST_DIR"));
-    let fixture = fs::read(Path::new(dir).join("it/stored_data/coordinators.bin")).unwrap();
+    let fixture = fs::read(Path::new(dir).join("it/stored_data").join(file)).unwrap();
     archive::unpack(&fixture, root.path());
     let (app, _activity) = App::new(Mode::Read);
     let node = app.node(root.path()).start().await.unwrap();

@@ -17,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-use duractor::{CoordinationError, Node, Seq, cluster::Cluster};
+use duractor::{AskError, CoordinationError, Node, Seq, cluster::Cluster};
 use futures_util::future::join_all;
 use tempfile::TempDir;
 use tokio::{
@@ -28,20 +28,25 @@ use tokio::{
 use self::app::{
     Account, Activity, App, CountApplied, Counter, DELIVERED_INCREMENT, DEPOSITS, Deposit,
     Deposited, FUTURE_AT, INCREMENTS, Increment, Mode, OPENED_AT, REMINDER_CENTS, TIMEOUT,
-    WRITTEN_AT, request_id,
+    WRITTEN_AT, digest, request_id,
 };
 
 struct Release {
     fixture: &'static [u8],
     /// The events of the durable-state counter that this release did not delete.
     kept_states: &'static [Seq],
+    /// Whether the first and the last request id are bound to digests, which needs cluster level 8.
+    has_digests: bool,
 }
 
-const B8B50E1: Release = Release { fixture: include_bytes!("b8b50e1.bin"), kept_states: &[] };
-const RELEASES: [Release; 3] = [
+const B8B50E1: Release =
+    Release { fixture: include_bytes!("b8b50e1.bin"), kept_states: &[], has_digests: false };
+const LAST_STATE: &[Seq] = &[Seq(INCREMENTS)];
+const RELEASES: [Release; 4] = [
     B8B50E1,
-    Release { fixture: include_bytes!("9d77486b.bin"), kept_states: &[Seq(INCREMENTS)] },
-    Release { fixture: include_bytes!("8e684baf.bin"), kept_states: &[Seq(INCREMENTS)] },
+    Release { fixture: include_bytes!("9d77486b.bin"), kept_states: LAST_STATE, ..B8B50E1 },
+    Release { fixture: include_bytes!("8e684baf.bin"), kept_states: LAST_STATE, ..B8B50E1 },
+    Release { fixture: include_bytes!("98f1b5a0.bin"), kept_states: LAST_STATE, has_digests: true },
 ];
 
 #[tokio::test]
@@ -100,6 +105,7 @@ async fn check_contents(
         check_events(node).await;
     }
     check_account(&nodes[0]).await;
+    check_digests(&nodes[0], release).await;
     check_counters(&nodes[0], release).await;
     check_lock(&nodes[0]).await;
 }
@@ -148,6 +154,18 @@ async fn check_account(node: &Node) {
     let pending = account.pending_work().await.unwrap();
     let reminders: Vec<_> = pending.reminders.iter().map(|it| (it.name.as_str(), it.due)).collect();
     assert_eq!((reminders, pending.dead), (vec![("future", FUTURE_AT)], 0));
+}
+
+/// Repeats a request from the snapshot and one from the events, with their own digests and another.
+async fn check_digests(node: &Node, release: &Release) {
+    let account = node.entity::<Account>("alice").unwrap();
+    for n in [1, DEPOSITS] {
+        let ask = |cents| account.ask(Deposit(cents)).request_id(request_id(n));
+        assert_eq!(ask(n).metadata(digest(n)).await.unwrap(), n * (n + 1) / 2);
+        let other = ask(0).metadata(digest(0)).await;
+        let is_refused = matches!(other, Err(AskError::RequestIdReused(_)));
+        assert_eq!(is_refused, release.has_digests, "request {n}: {other:?}");
+    }
 }
 
 async fn check_counters(node: &Node, release: &Release) {

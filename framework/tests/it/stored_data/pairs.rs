@@ -135,7 +135,14 @@ async fn released_mirror_lets_its_member_restart_without_shard_0() {
 
 #[tokio::test]
 async fn released_claim_to_the_witness_lets_its_member_continue_alone() {
-    let root = unpack(include_bytes!("8e684baf-witness.bin"));
+    check_claim(include_bytes!("8e684baf-witness.bin"), 1).await;
+    check_claim(include_bytes!("98f1b5a0-witness.bin"), 2).await;
+}
+
+async fn check_claim(fixture: &[u8], identity_format: u32) {
+    let root = unpack(fixture);
+    let identity = fs::read_to_string(member_dir(root.path(), 1).join("identity")).unwrap();
+    assert!(identity.starts_with(&format!(r#"{{"format":{identity_format},"#)), "{identity}");
     let pair = Pair::with_witness(root.path(), Mode::Read);
     let first = pair.start(1).await;
     assert_has_deposits(&first, 2).await;

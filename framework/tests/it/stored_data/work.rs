@@ -19,9 +19,10 @@ use duractor::{
     config::Config,
     inspect::{Cursor, EventRange},
     prelude::*,
+    testing::records,
     workflow::{
-        Cancel, Flow, Run, RunFilter, RunStatus, Signal, Start, Status, StepError, Workflow,
-        WorkflowChange, WorkflowStatus,
+        Cancel, Flow, Progress, Run, RunFilter, RunStatus, Signal, Start, Status, StepError,
+        Workflow, WorkflowChange, WorkflowStatus,
     },
 };
 use serde::{Deserialize, Serialize};
@@ -59,6 +60,23 @@ const RUNS: [(&str, &str); 19] = [
     ("after-patch", "true held"),
     ("restarted", "quick held"),
 ];
+/// The same for the runs that need cluster level 8. The children are started by their parents.
+const LEVEL_8_RUNS: Runs = &[
+    ("in-child", "held"),
+    ("child-1", "held"),
+    ("in-cancelled-child", "held"),
+    ("child-2", "held"),
+    ("continued", "held before"),
+    ("stalled", "held before"),
+];
+type Runs = &'static [(&'static str, &'static str)];
+
+/// Each fixture, and the runs that it has besides [`RUNS`].
+const RELEASES: [(&[u8], Runs); 2] = [
+    (include_bytes!("8e684baf-work.bin"), &[]),
+    (include_bytes!("98f1b5a0-work.bin"), LEVEL_8_RUNS),
+];
+
 /// A run whose history does not match the code, one that an operator ended, and one that has only
 /// received a signal.
 const QUARANTINED: &str = "quarantined";
@@ -176,6 +194,24 @@ impl Workflow for Script {
                 }
                 [quick, call("held").await?].join(" ")
             }
+            "in-child" => flow.child("child-1", Script("child".into())).await??,
+            "in-cancelled-child" => {
+                let child = flow.child("child-2", Script("child".into()));
+                note().await?;
+                child.cancel().await??
+            }
+            "child" => call("held").await?,
+            "continued" => {
+                flow.set_progress::<Self>(&note().await?);
+                flow.continue_as_new(Script("with-unread-signal".into())).await?
+            }
+            "stalled" => {
+                if HAS_OLD_CODE.get() {
+                    // This is a fault, because `Echo` is not a signal.
+                    let _ = flow.try_signal::<Echo>();
+                }
+                [call("held").await?, note().await?].join(" ")
+            }
             other => panic!("no script is named {other}"),
         })
     }
@@ -183,6 +219,10 @@ impl Workflow for Script {
     fn settings() -> EntitySettings {
         settings()
     }
+}
+
+impl Progress for Script {
+    type Value = String;
 }
 
 /// An entity that stores the results of its calls.
@@ -312,7 +352,7 @@ impl Service {
 }
 
 /// Lets all work in a directory finish, checks the results, and returns the attempts.
-async fn finish(dir: &Path) -> BTreeSet<Seen> {
+async fn finish(dir: &Path, more: Runs) -> BTreeSet<Seen> {
     let service = Service::start(dir, Mode::Read).await;
     // This comes first, because calls must resume without a command to wake their entities.
     let has_called = |entity| service.attempts.lock().unwrap().iter().any(|it| it.entity == entity);
@@ -328,7 +368,7 @@ async fn finish(dir: &Path) -> BTreeSet<Seen> {
     service.begin(NOT_STARTED).await;
     service.signal(NOT_STARTED, "after").await;
     let others = [(QUARANTINED, "quick held"), (NOT_STARTED, "before after")];
-    for (key, expected) in RUNS.into_iter().chain(others) {
+    for (key, expected) in RUNS.into_iter().chain(others).chain(more.iter().copied()) {
         let output = timeout(TIMEOUT, service.run(key).result()).await.expect(key);
         assert_eq!(output.expect(key).as_deref(), Ok(expected), "{key}");
     }
@@ -343,13 +383,13 @@ async fn finish(dir: &Path) -> BTreeSet<Seen> {
     service.stop().await
 }
 
-async fn check(name: &str) {
+async fn check(name: &str, (fixture, more): (&[u8], Runs)) {
     let root = tempfile::tempdir().unwrap();
-    archive::unpack(include_bytes!("8e684baf-work.bin"), root.path());
+    archive::unpack(fixture, root.path());
     let dir = root.path().join(name);
     let recorded = fs::read(dir.join("attempts.json")).unwrap();
     let Recorded { before, after } = serde_json::from_slice(&recorded).unwrap();
-    let attempts = finish(&dir).await;
+    let attempts = finish(&dir, more).await;
     assert_eq!(attempts, after);
 
     let is_cancelled =
@@ -363,19 +403,29 @@ async fn check(name: &str) {
 
 #[tokio::test]
 async fn released_work_finishes_from_events_with_the_same_keys() {
-    check("events").await;
+    for release in RELEASES {
+        check("events", release).await;
+    }
 }
 
 #[tokio::test]
 async fn released_work_finishes_from_snapshots_with_the_same_keys() {
     IS_COMPACT.set(true);
-    check("snapshots").await;
+    for release in RELEASES {
+        check("snapshots", release).await;
+    }
 }
 
 #[tokio::test]
 async fn released_runs_are_listed_and_shown() {
+    for release in RELEASES {
+        check_listing(release).await;
+    }
+}
+
+async fn check_listing((fixture, more): (&[u8], Runs)) {
     let root = tempfile::tempdir().unwrap();
-    archive::unpack(include_bytes!("8e684baf-work.bin"), root.path());
+    archive::unpack(fixture, root.path());
     for name in ["events", "snapshots"] {
         IS_COMPACT.set(name == "snapshots");
         let service = Service::start(&root.path().join(name), Mode::Read).await;
@@ -387,7 +437,7 @@ async fn released_runs_are_listed_and_shown() {
             runs.extend(page.items);
             next = page.next;
         }
-        assert_eq!(runs.len(), RUNS.len() + 3, "{name}");
+        assert_eq!(runs.len(), RUNS.len() + 3 + more.len(), "{name}");
         let run = |key| runs.iter().find(|run| run.entity.key() == key).unwrap();
         let statuses = ["awaiting-signal", TERMINATED, NOT_STARTED].map(|key| run(key).status);
         assert_eq!(statuses, [RunStatus::Running, RunStatus::Terminated, RunStatus::NotStarted]);
@@ -396,7 +446,28 @@ async fn released_runs_are_listed_and_shown() {
         let entries = timeline.unwrap().unwrap().entries;
         let call = entries.iter().find(|entry| entry.name.is_some());
         assert_eq!(call.is_some_and(|call| call.input.is_some()), name == "events", "{entries:?}");
+        if !more.is_empty() {
+            check_level_8(&service).await;
+        }
         service.stop().await;
+    }
+}
+
+/// Checks the stored progress, and that the events include each record that level 8 added.
+async fn check_level_8(service: &Service) {
+    assert_eq!(service.run("continued").progress().await.unwrap().as_deref(), Some("first"));
+    let expected = [
+        ("in-child", "revised"),
+        ("in-child", "step-taken"),
+        ("child-1", "adopted"),
+        ("in-cancelled-child", "child-cancelled"),
+        ("continued", "progressed"),
+        ("continued", "continued"),
+        ("stalled", "stalled"),
+    ];
+    for (key, name) in expected.into_iter().filter(|_| !IS_COMPACT.get()) {
+        let stored = records(&service.run(key)).await.unwrap();
+        assert!(stored.iter().any(|it| &*it.event.name == name), "{key} has no {name}");
     }
 }
 
@@ -407,7 +478,7 @@ pub(super) async fn write(root: &Path) {
         let (dir, copy) = (root.join(name), tempfile::tempdir().unwrap());
         let before = interrupt(&dir).await;
         archive::unpack(&archive::pack(&dir), copy.path());
-        let recorded = Recorded { before, after: finish(copy.path()).await };
+        let recorded = Recorded { before, after: finish(copy.path(), LEVEL_8_RUNS).await };
         fs::write(dir.join("attempts.json"), serde_json::to_vec(&recorded).unwrap()).unwrap();
     }
 }
@@ -416,7 +487,7 @@ pub(super) async fn write(root: &Path) {
 async fn interrupt(dir: &Path) -> BTreeSet<Seen> {
     // Calls, snapshots and deletions happen in the background.
     let settle = || sleep(Duration::from_secs(3));
-    let old_runs = ["before-patch", "restarted", QUARANTINED];
+    let old_runs = ["before-patch", "restarted", "stalled", QUARANTINED];
     HAS_OLD_CODE.set(true);
     let service = Service::start(dir, Mode::Write).await;
     for key in old_runs {
@@ -427,8 +498,8 @@ async fn interrupt(dir: &Path) -> BTreeSet<Seen> {
 
     HAS_OLD_CODE.set(false);
     let service = Service::start(dir, Mode::Write).await;
-    let keys = RUNS.map(|(key, _)| key).into_iter().chain([TERMINATED]);
-    for key in keys.clone().filter(|key| !old_runs.contains(key)) {
+    let keys = RUNS.iter().chain(LEVEL_8_RUNS).map(|(key, _)| *key).chain([TERMINATED]);
+    for key in keys.clone().filter(|key| !old_runs.contains(key) && !key.starts_with("child-")) {
         service.begin(key).await;
     }
     let order = |key| service.node.entity::<Order>(key).unwrap();
@@ -436,8 +507,11 @@ async fn interrupt(dir: &Path) -> BTreeSet<Seen> {
         order(key).ask(Place(key.into())).await.unwrap();
     }
     settle().await;
+    service.signal("continued", "first").await;
     let signalled = ["in-cancelled-call", "awaiting-signal", "with-unread-signal", "after-select"];
-    for key in signalled.into_iter().chain([NOT_STARTED]) {
+    for key in
+        signalled.into_iter().chain(["in-cancelled-child", "continued", "stalled", NOT_STARTED])
+    {
         service.signal(key, "before").await;
     }
     service.run("in-rollback").ask(Cancel).await.unwrap();

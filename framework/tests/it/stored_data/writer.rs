@@ -2,16 +2,20 @@
 
 use std::{fs, path::Path, time::Duration};
 
-use duractor::{Guard, Node, Seq, SessionOptions, cluster::Cluster};
+use duractor::{
+    Guard, Node, Seq, SessionOptions,
+    cluster::{Cluster, event::LEVEL},
+};
 use duractor_journal::{LogConfig, LogJournal};
 use tokio::time::{sleep, timeout};
 
 use super::{
     app::{
         Account, App, Counter, DEPOSITS, Deposit, INCREMENTS, Increment, Mode, SEGMENT_BYTES,
-        SHARDS, StartWork, TIMEOUT, request_id,
+        SHARDS, StartWork, TIMEOUT, digest, request_id,
     },
-    archive, assert_has_sealed_and_active_files, coordinators, member_dir, pairs, shut_down, work,
+    archive, assert_has_sealed_and_active_files, coordinators, member_dir, pairs, shut_down, until,
+    work,
 };
 
 #[tokio::test]
@@ -71,6 +75,8 @@ async fn write_cluster(root: &Path) {
     while cluster.status().groups.iter().any(|group| group.voters.len() < 3) {
         sleep(Duration::from_millis(50)).await;
     }
+    let has_level = |node: &Node| node.check_level(LEVEL).is_ok();
+    until("the nodes know their level", async || nodes.iter().all(has_level)).await;
     let _guard = populate(&nodes[0]).await;
     shut_down(&nodes).await;
     for number in 1..=3 {
@@ -91,7 +97,9 @@ async fn populate(node: &Node) -> Guard {
 
     let account = node.entity::<Account>("alice").unwrap();
     for n in 1..=DEPOSITS {
-        account.ask(Deposit(n)).request_id(request_id(n)).await.unwrap();
+        let ask = account.ask(Deposit(n)).request_id(request_id(n));
+        let ask = if [1, DEPOSITS].contains(&n) { ask.metadata(digest(n)) } else { ask };
+        ask.await.unwrap();
     }
     account.ask(StartWork).with_generated_request_id().await.unwrap();
 
