@@ -57,6 +57,9 @@ impl Documented {
         for (name, text) in [("node.toml", self.file), ("users.toml", self.users), ("key", key)] {
             fs::write(root.path().join(name), text).unwrap();
         }
+        for name in ["tier", "witness"] {
+            fs::create_dir(root.path().join(name)).unwrap();
+        }
         let config = &self.config;
         let ca = DevCa::create(root.path().join("certs"), &config.cluster.name).unwrap();
         let links = free_addresses(config.bootstrap_expect.max(1) as usize).unwrap();
@@ -102,9 +105,10 @@ impl Documented {
         let peers = config.site.peers.iter().map(|peer| format!("{}={silent_url}", peer.site));
         let replaced = [
             ("net.advertise", link.clone()),
-            ("discovery.seeds", list(links.iter().map(ToString::to_string))),
             ("journal.url", database.to_string()),
             ("backup.url", list(config.backup.url.split(',').enumerate().map(backup))),
+            ("tier.url", format!("file://{}/tier", root.display())),
+            ("witness.url", format!("file://{}/witness", root.display())),
             ("encryption.key_file", "key".into()),
             ("encryption.key_command", "cat key".into()),
             ("admin.webhook_url", silent_url.clone()),
@@ -119,6 +123,9 @@ impl Documented {
         // Every member needs these, also if a page shows only a part of its configuration.
         all.push(("node.data_dir", format!("{}/data-{number}", root.display())));
         all.extend([("node.number", number.to_string()), ("net.listen", link)]);
+        if links.len() > 1 || config.origin("discovery.seeds") != Some("default") {
+            all.push(("discovery.seeds", list(links.iter().map(ToString::to_string))));
+        }
         if !config.net.insecure {
             all.extend([("tls.ca", ca), ("tls.cert", cert), ("tls.key", key)]);
         }
