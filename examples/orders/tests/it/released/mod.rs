@@ -17,10 +17,11 @@ use tokio::{
     process::{Child, Command},
 };
 
-use crate::servers::{PATIENCE, TOKEN, eventually, request};
+use crate::servers::{PATIENCE, TOKEN, eventually, request, until};
 
 pub(crate) const OF_9D77486B: &[u8] = include_bytes!("9d77486b.tar.gz");
 pub(crate) const OF_8E684BAF: &[u8] = include_bytes!("8e684baf.tar.gz");
+pub(crate) const OF_98F1B5A0: &[u8] = include_bytes!("98f1b5a0.tar.gz");
 
 pub(crate) fn unpack(archive: &[u8]) -> TempDir {
     let root = tempfile::tempdir().unwrap();
@@ -98,7 +99,8 @@ impl Running {
     async fn assert_matches(self, answers: &Path) {
         assert_same_answers(&self.service, answers).await;
         let log = self.kill().await;
-        assert!(!log.contains("duractor_sinks") && !log.contains("duractor_snapshot"), "{log}");
+        let warnings = ["duractor_sinks", "duractor_snapshot", "TIER file"];
+        assert!(!warnings.iter().any(|it| log.contains(it)), "{log}");
     }
 }
 
@@ -126,24 +128,61 @@ async fn encrypted_backup_restores() {
 
 #[tokio::test]
 async fn tiered_log_opens() {
-    let root = unpack(OF_8E684BAF);
-    let url = format!("file://{}/tier", root.path().display());
-    let node =
-        Running::standalone(root.path(), "tiered", &[KEY, ("DURACTOR_TIER_URL", &url)]).await;
+    for (archive, key, version) in [(OF_8E684BAF, &[KEY][..], 1), (OF_98F1B5A0, &[], 2)] {
+        let root = unpack(archive);
+        assert_eq!(fs::read(root.path().join("tiered/log/TIER")).unwrap()[0], version);
+        let url = format!("file://{}/tier", root.path().display());
+        let variables = [key, &[("DURACTOR_TIER_URL", &url)]].concat();
+        let node = Running::standalone(root.path(), "tiered", &variables).await;
+        node.assert_matches(&root.path().join("tiered.json")).await;
+    }
+}
+
+fn redundant_backup_url(root: &Path) -> String {
+    let place = |n| format!("file://{}/backup-{n}", root.display());
+    format!("{},parity=1", [1, 2, 3].map(place).join(","))
+}
+
+/// Returns the JSON line of a file, which must have format 1.
+pub(crate) fn read_format_1(file: &Path) -> Value {
+    let text = fs::read_to_string(file).unwrap();
+    let record: Value = serde_json::from_str(text.lines().next().unwrap()).unwrap();
+    assert_eq!(record["format"], 1);
+    record
+}
+
+/// An unpacked directory is a copy of the one that its `log/BACKUP` names.
+#[tokio::test]
+async fn copied_directory_continues_its_backups_only_after_a_take_over() {
+    let root = unpack(OF_98F1B5A0);
+    read_format_1(&root.path().join("tiered/log/BACKUP"));
+    let tier = format!("file://{}/tier", root.path().display());
+    let backup = redundant_backup_url(root.path());
+    let variables = [("DURACTOR_TIER_URL", tier.as_str()), ("DURACTOR_BACKUP_URL", &backup)];
+    let node = Running::standalone(root.path(), "tiered", &variables).await;
+    let url = format!("{}/api/v1/backup", node.admin);
+    let status = async || request(Method::GET, &url, &Value::Null).await.unwrap().1;
+    let refusal = async || Some(status().await.to_string()).filter(|it| it.contains("take-over"));
+    let refusal = eventually("the backups are refused", refusal).await;
+    assert!(refusal.contains("this cluster runs from a copy"), "{refusal}");
+
+    request(Method::POST, &format!("{url}/take-over"), &Value::Null).await.unwrap();
+    until("the backups continue", async || status().await["active"] == true).await;
     node.assert_matches(&root.path().join("tiered.json")).await;
 }
 
 /// The first of the three locations has data, which must then be computed from the parity.
 #[tokio::test]
 async fn redundant_backup_restores_without_one_location() {
-    let root = unpack(OF_8E684BAF);
-    fs::remove_dir_all(root.path().join("backup-1")).unwrap();
-    let place = |n| format!("file://{}/backup-{n}", root.path().display());
-    let url = format!("{},parity=1", [1, 2, 3].map(place).join(","));
-    let restore = ("DURACTOR_BACKUP_RESTORE_IF_EMPTY", "true");
-    let variables = [KEY, ("DURACTOR_BACKUP_URL", &url), restore];
-    let node = Running::standalone(root.path(), "restored", &variables).await;
-    node.assert_matches(&root.path().join("tiered.json")).await;
+    for (archive, key) in [(OF_8E684BAF, &[KEY][..]), (OF_98F1B5A0, &[])] {
+        let root = unpack(archive);
+        fs::remove_dir_all(root.path().join("backup-1")).unwrap();
+        let url = redundant_backup_url(root.path());
+        let restore = ("DURACTOR_BACKUP_RESTORE_IF_EMPTY", "true");
+        let variables = [key, &[("DURACTOR_BACKUP_URL", &url), restore]].concat();
+        let node = Running::standalone(root.path(), "restored", &variables).await;
+        node.assert_matches(&root.path().join("tiered.json")).await;
+    }
 }
 
 #[tokio::test]

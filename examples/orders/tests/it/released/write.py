@@ -6,6 +6,7 @@ Each part is a function below. These were written with the binary of their commi
 
     9d77486b.tar.gz  directories postgres
     8e684baf.tar.gz  tiered_with_redundant_backup postgres_version_3
+    98f1b5a0.tar.gz  unencrypted_tiered postgres
 """
 
 import contextlib
@@ -80,23 +81,29 @@ def directories(binary: Path, _: str) -> None:
         fill(service, "encrypted")
 
 
-def tiered_with_redundant_backup(binary: Path, _: str) -> None:
+def tiered_with_redundant_backup(binary: Path, _: str, is_encrypted: bool = True) -> None:
     places = [Path(name).absolute() for name in ["tier", "backup-1", "backup-2", "backup-3"]]
     for place in places:
         place.mkdir()
     tier, *backups = [place.as_uri() for place in places]
     settings = {"TIER_URL": tier, "TIER_AFTER_MS": "1", "BACKUP_URL": ",".join([*backups, "parity=1"])}
-    with serve(binary, SMALL_LOG | encrypted() | settings, "--data=tiered") as (service, _):
+    settings |= encrypted() if is_encrypted else {}
+    with serve(binary, SMALL_LOG | settings, "--data=tiered") as (service, _):
         fill(service, "tiered")
         while not any(Path("tier").glob("*/files/*/*")):
             time.sleep(1)
         time.sleep(5)
 
 
+def unencrypted_tiered(binary: Path, database: str) -> None:
+    """Writes the same without encryption, which makes the archive much smaller."""
+    tiered_with_redundant_backup(binary, database, is_encrypted=False)
+
+
 def postgres(binary: Path, database: str, is_version_3: bool = False) -> None:
     with tempfile.TemporaryDirectory() as node:
         subprocess.run([binary, "certs", f"--dir={node}", "--nodes=1"], check=True)
-        settings = {"JOURNAL_URL": database, "CLUSTER_SHARDS": "6"}
+        settings = {"JOURNAL_URL": database, "CLUSTER_SHARDS": "6", "NODE_DATA_DIR": "postgres"}
         settings |= encrypted() if is_version_3 else {}
         arguments = [f"--config={node}/node1.toml", "--bootstrap", f"--postgres={database}"]
         with serve(binary, settings, *arguments) as (service, admin):

@@ -3,14 +3,19 @@
 use super::{Cluster, PATIENCE, attempt, eventually, postgres_server::PostgresServer, until};
 use crate::{
     prelude::*,
-    released::{OF_8E684BAF, OF_9D77486B, assert_same_answers, settings::Documented, unpack},
+    released::{
+        OF_8E684BAF, OF_9D77486B, OF_98F1B5A0, assert_same_answers, read_format_1,
+        settings::Documented, unpack,
+    },
 };
 
-/// The later database has version 3 of the schema: it is encrypted, and its shards were split.
+/// The second database has version 3 of the schema: it is encrypted, and its shards were split. The
+/// third comes with its node's data directory.
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn journal_and_reporting_table_open() {
-    for (archive, is_encrypted) in [(OF_9D77486B, false), (OF_8E684BAF, true)] {
+    for (archive, is_encrypted) in [(OF_9D77486B, false), (OF_8E684BAF, true), (OF_98F1B5A0, false)]
+    {
         let root = unpack(archive);
         let database = PostgresServer::start().await;
         let client = database.client().await;
@@ -18,7 +23,11 @@ async fn journal_and_reporting_table_open() {
         client.batch_execute(&dump).await.unwrap();
 
         let (url, key) = (database.url(), root.path().join("key"));
-        let mut variables = vec![("DURACTOR_JOURNAL_URL", url.as_str())];
+        let dir = root.path().join("postgres");
+        let mut variables = vec![
+            ("DURACTOR_JOURNAL_URL", url.as_str()),
+            ("DURACTOR_NODE_DATA_DIR", dir.to_str().unwrap()),
+        ];
         if is_encrypted {
             variables.push(("DURACTOR_ENCRYPTION_KEY_FILE", key.to_str().unwrap()));
         }
@@ -32,6 +41,23 @@ async fn journal_and_reporting_table_open() {
         let count = async || client.query("SELECT FROM reporting.orders", &[]).await.unwrap().len();
         until("the table has the old orders and the new one", async || count().await == 5).await;
     }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
+async fn data_directory_refuses_an_empty_database() {
+    let (root, database) = (unpack(OF_98F1B5A0), PostgresServer::start().await);
+    let id = read_format_1(&root.path().join("postgres/database"))["cluster_id"].as_u64().unwrap();
+    let mut node =
+        process::orders(&["serve", "--bootstrap", "--listen=127.0.0.1:0", "--data=postgres"]);
+    node.current_dir(root.path()).envs([
+        ("DURACTOR_JOURNAL_URL", database.url()),
+        ("DURACTOR_NET_LISTEN", free_addresses(1).unwrap()[0].to_string()),
+        ("DURACTOR_NET_INSECURE", "true".into()),
+    ]);
+    let output = timeout(PATIENCE, node.output()).await.expect("the node started").unwrap();
+    let log = String::from_utf8(output.stderr).unwrap();
+    assert!(log.contains(&format!("used with the database of cluster {id:016x}")), "{log}");
 }
 
 #[tokio::test]
