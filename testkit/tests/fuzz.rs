@@ -4,6 +4,7 @@
 use std::{
     fs,
     path::{Path, PathBuf},
+    sync::Mutex,
 };
 
 use duractor_testkit::{
@@ -17,10 +18,6 @@ static MEMORY: PeakAlloc = PeakAlloc;
 
 /// Allocation allowance per input byte. Small values in collections can take this much.
 const BYTES_PER_BYTE: usize = 256;
-
-/// Number of corpus mutations per target. Targets that open a log are slower and get fewer.
-const MUTATIONS: usize = 10_000;
-const MUTATIONS_OF_LOGS: usize = 1_000;
 
 /// Returns the files of a target's corpus, sorted by name.
 fn corpus(target: &Target) -> Vec<Vec<u8>> {
@@ -98,9 +95,12 @@ fn mutate(rng: &mut Rng, corpus: &[Vec<u8>]) -> Vec<u8> {
     bytes
 }
 
-/// This is a single test because allocations are counted across all threads.
-#[test]
-fn no_input_panics_or_overallocates() {
+/// Reads every target's corpus, and this many mutations of it. Targets that open a log are slower,
+/// and get a tenth as many.
+fn read_all(mutations: usize) {
+    // Allocations are counted across all threads.
+    static ALONE: Mutex<()> = Mutex::new(());
+    let _alone = ALONE.lock();
     // Mutating only invalid inputs would test little.
     for (target, decoders) in GROUPS {
         let corpus = corpus(target);
@@ -115,8 +115,21 @@ fn no_input_panics_or_overallocates() {
         corpus.iter().for_each(|bytes| read(target, bytes));
         let mut rng = Rng::new(seed);
         let opens_a_log = target.room_bytes > 4 << 20;
-        for _ in 0..if opens_a_log { MUTATIONS_OF_LOGS } else { MUTATIONS } {
+        for _ in 0..if opens_a_log { mutations / 10 } else { mutations } {
             read(target, &mutate(&mut rng, &corpus));
         }
+    }
+}
+
+#[test]
+fn no_input_panics_or_overallocates() {
+    read_all(1_000);
+}
+
+mod slow {
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn no_mutation_panics_or_overallocates() {
+        super::read_all(10_000);
     }
 }

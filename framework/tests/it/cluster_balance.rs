@@ -8,7 +8,6 @@ use duractor::{
     },
     load::ShardLoad,
 };
-use proptest::prelude::*;
 
 use crate::{
     cluster_world::model::{formed, member, record, report},
@@ -86,43 +85,6 @@ impl Model {
     }
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig { cases: 128, failure_persistence: None, ..Default::default() })]
-
-    #[test]
-    fn balancing_converges_without_raising_peak_load(
-        nodes in 3..7_u32,
-        loads in prop::collection::vec(prop_oneof![3 => 0..500_u64, 1 => 500..20_000_u64], 1..24),
-    ) {
-        let mut model = Model::new(nodes, loads.len() as u16);
-        let before = model.highest(&loads);
-        let (mut moves, mut quiet, mut last) = (0, 0, None::<u64>);
-        while quiet < 300 {
-            if model.second(&loads) {
-                moves += 1;
-                quiet = 0;
-                prop_assert!(last.is_none_or(|at| model.now_ms - at >= RULES.pause_ms));
-                last = Some(model.now_ms);
-            } else {
-                quiet += 1;
-            }
-            prop_assert!(moves <= 2 * loads.len(), "balancing does not converge");
-        }
-        prop_assert!(model.highest(&loads) <= before);
-    }
-
-    #[test]
-    fn noise_causes_no_moves(
-        seconds in prop::collection::vec(prop::collection::vec(900..1_100_u64, 12), 200),
-    ) {
-        // 12 shards on 3 nodes, 4 each, with loads within 10% of the mean.
-        let mut model = Model::new(3, 12);
-        for loads in &seconds {
-            prop_assert!(!model.second(loads));
-        }
-    }
-}
-
 #[test]
 fn sustained_hot_shards_on_one_node_are_spread() {
     let mut model = Model::new(3, 12);
@@ -153,4 +115,53 @@ fn sustained_hot_shards_on_one_node_are_spread() {
         pinned.record(&ClusterEvent::LeaderPreferred { shard, node, pinned: true, reason });
     }
     assert!((0..100).all(|_| !pinned.second(&loads)));
+}
+
+mod slow {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #![proptest_config(ProptestConfig {
+            cases: 128,
+            failure_persistence: None,
+            ..Default::default()
+        })]
+
+        #[test]
+        #[ignore = "slow; .ci/full runs it"]
+        fn balancing_converges_without_raising_peak_load(
+            nodes in 3..7_u32,
+            loads in prop::collection::vec(prop_oneof![3 => 0..500_u64, 1 => 500..20_000_u64], 1..24),
+        ) {
+            let mut model = Model::new(nodes, loads.len() as u16);
+            let before = model.highest(&loads);
+            let (mut moves, mut quiet, mut last) = (0, 0, None::<u64>);
+            while quiet < 300 {
+                if model.second(&loads) {
+                    moves += 1;
+                    quiet = 0;
+                    prop_assert!(last.is_none_or(|at| model.now_ms - at >= RULES.pause_ms));
+                    last = Some(model.now_ms);
+                } else {
+                    quiet += 1;
+                }
+                prop_assert!(moves <= 2 * loads.len(), "balancing does not converge");
+            }
+            prop_assert!(model.highest(&loads) <= before);
+        }
+
+        #[test]
+        #[ignore = "slow; .ci/full runs it"]
+        fn noise_causes_no_moves(
+            seconds in prop::collection::vec(prop::collection::vec(900..1_100_u64, 12), 200),
+        ) {
+            // 12 shards on 3 nodes, 4 each, with loads within 10% of the mean.
+            let mut model = Model::new(3, 12);
+            for loads in &seconds {
+                prop_assert!(!model.second(loads));
+            }
+        }
+    }
 }

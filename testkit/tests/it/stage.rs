@@ -78,7 +78,7 @@ async fn nothing_is_lost(stage: impl Stage) -> Result<(), AskError> {
     Ok(())
 }
 
-#[sim_test(|node, _: &World| app(node), seeds = 20)]
+#[sim_test(|node, _: &World| app(node), seeds = 2)]
 async fn simulated(world: World) -> Result<(), AskError> {
     nothing_is_lost(world).await
 }
@@ -136,5 +136,15 @@ async fn cut_off(processes: Processes) -> Result<(), String> {
     match asked.ask(Deposit { cents: 1 }).timeout(secs(1)).await {
         Ok(_) => Ok(()),
         Err(_) => Err("no node accepts the write".into()),
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[sim_test(|node, _: &World| app(node), seeds = 20)]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn simulated(world: World) -> Result<(), AskError> {
+        nothing_is_lost(world).await
     }
 }

@@ -188,29 +188,6 @@ fn sim(line: &str) -> (Vec<Value>, bool) {
 }
 
 #[test]
-fn sim_runs_for_given_duration() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let (report, failures) = (dir.path().join("report.md"), dir.path().join("failures.txt"));
-    let line = format!(
-        "--scenario snapshot --hours 0.0003 --threads 2 --json --report {} --failures {}",
-        report.display(),
-        failures.display()
-    );
-    let (rows, good) = sim(&line);
-    assert!(good && rows.len() == 1, "{rows:?}");
-    assert!(rows[0]["seeds"].as_u64() >= Some(100), "each process runs its first seeds: {rows:?}");
-    assert!(rows[0]["acked"].as_u64() > Some(0), "{rows:?}");
-    let all = "(all seeds)";
-    assert_eq!(
-        rows[0]["marks"][all][all], rows[0]["seeds"],
-        "worker processes report their marks: {rows:?}"
-    );
-    let page = std::fs::read_to_string(report).expect("a report");
-    assert!(page.contains("**0 violations**") && page.contains("\n| snapshot | "), "{page}");
-    assert!(!failures.exists(), "nothing failed");
-}
-
-#[test]
 fn sim_reports_the_planted_bugs_it_found() {
     let (rows, good) = sim("--scenario log --planted ack-before-fsync --seeds 200 --json");
     let all = rows.last().expect("a summary");
@@ -310,6 +287,33 @@ fn charts_match_recorded_results() {
 
 mod slow {
     use super::*;
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn sim_runs_for_given_duration() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let (report, failures) = (dir.path().join("report.md"), dir.path().join("failures.txt"));
+        let line = format!(
+            "--scenario snapshot --hours 0.0003 --threads 2 --json --report {} --failures {}",
+            report.display(),
+            failures.display()
+        );
+        let (rows, good) = sim(&line);
+        assert!(good && rows.len() == 1, "{rows:?}");
+        assert!(
+            rows[0]["seeds"].as_u64() >= Some(100),
+            "each process runs its first seeds: {rows:?}"
+        );
+        assert!(rows[0]["acked"].as_u64() > Some(0), "{rows:?}");
+        let all = "(all seeds)";
+        assert_eq!(
+            rows[0]["marks"][all][all], rows[0]["seeds"],
+            "worker processes report their marks: {rows:?}"
+        );
+        let page = std::fs::read_to_string(report).expect("a report");
+        assert!(page.contains("**0 violations**") && page.contains("\n| snapshot | "), "{page}");
+        assert!(!failures.exists(), "nothing failed");
+    }
 
     #[test]
     #[ignore = "slow; .ci/full runs it"]

@@ -382,7 +382,12 @@ async fn erased_events_do_not_return_with_a_copy_of_the_location() {
     site.store.objects().extend(copied.clone());
     assert!(!is_gone().await);
     let node = start(&site, "data", &config("file:///tier")).await;
-    eventually(is_gone).await;
+    // The search is slow, so it runs once in each virtual second.
+    eventually(async || {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        is_gone().await
+    })
+    .await;
     // The operator repeats it for another node.
     site.store.objects().extend(copied);
     tokio::time::sleep(RENEWAL + 2 * GRACE).await;
