@@ -6,6 +6,7 @@ use axum::{
     extract::Request,
     middleware::{Next, from_fn},
 };
+use duractor_admin::build_info::{COMMIT, LONG_VERSION, VERSION};
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
     time::timeout,
@@ -17,7 +18,6 @@ use crate::prelude::*;
 const COMMANDS: &[(&str, i32, &str)] = &[
     ("status", 0, "1 node failure"),
     ("nodes", 0, "LEADS"),
-    ("nodes", 0, duractor_admin::build_info::LONG_VERSION),
     ("shards", 0, "1, 2, 3"),
     ("versions", 0, "DURACTOR"),
     ("config show", 0, "timing.heartbeat_ms"),
@@ -161,6 +161,18 @@ async fn every_operation_of_the_api_has_a_working_command() {
 
     check_bundle(first).await;
     join_all(nodes[..2].iter().map(Served::kill)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn status_and_metrics_name_the_build() {
+    let served = standalone(&[]).await;
+    for command in ["--version", "status", "versions"] {
+        served.run(command).await.exits(0).says(LONG_VERSION);
+    }
+    let commit = COMMIT.map(|commit| format!("commit=\"{commit}\",")).unwrap_or_default();
+    let labels = format!("version=\"{VERSION}\",{commit}application_version=");
+    served.run("metrics").await.exits(0).says(&labels);
+    served.kill().await;
 }
 
 fn is_call_of(operation: &str, request: &str) -> bool {

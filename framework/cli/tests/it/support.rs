@@ -61,7 +61,9 @@ impl Ran {
 
 /// Prepares the binary with only the token in its environment. `KEY` stands for [`KEY`].
 pub(crate) fn command(dir: &Path, arguments: &str) -> Process {
-    let mut process = Process::new(env!("CARGO_BIN_EXE_duractor"));
+    // `.ci/compat/rolling-upgrade` sets this to the CLI of an earlier release.
+    let released = std::env::var_os("RELEASED_CLI");
+    let mut process = Process::new(released.unwrap_or(env!("CARGO_BIN_EXE_duractor").into()));
     process.args(arguments.split_whitespace().map(|word| word.replace("KEY", KEY)));
     // An empty list of system CAs is faster to load.
     process.env_clear().env("DURACTOR_ADMIN_TOKEN", TOKEN).env("SSL_CERT_FILE", "/dev/null");
