@@ -81,8 +81,8 @@ const overviewPage = {
     const rows = nodes.map((node) => [
       [h("b", null, node.node), " ", h("span.muted", null, node.address)], nodeState(node),
       node.leads, count(last?.byNode.get(node.node)),
-      bytes(state.stats.get(node.node)?.disk_used_bytes), node.version || "–",
-      h("span", { title: node.commit ?? "" }, node.duractor ?? "–"),
+      bytes(state.stats.get(node.node)?.disk_used_bytes),
+      [node.version, h("div.muted", { title: node.commit ?? "" }, node.duractor ? `Duractor ${node.duractor}` : "–")],
     ]);
     return [
       progressNotices(state.status),
@@ -99,7 +99,7 @@ const overviewPage = {
         chart("Errors", count, [["failed/s", "errors", "bad"]])),
       h("div.split", null,
         card("Nodes", h("a", { href: "#shards" }, "Shard map"),
-          table(["Node", "State", "Leads", "Commands/s", "Disk", "Version", "Duractor"], rows)),
+          table(["Node", "State", "Leads", "Commands/s", "Disk", "Version"], rows)),
         eventFeed()),
     ];
   },
