@@ -1,4 +1,4 @@
-//! Checks that the README shows this example verbatim, and runs its activity.
+//! Checks that the README shows this example verbatim, and runs the invoice that it links to.
 
 use std::{io, sync::Mutex, time::Duration};
 
@@ -16,7 +16,10 @@ fn shown() -> &'static str {
 fn readme_shows_this_code() {
     let readme = include_str!("../../../README.md");
     let block = format!("```rust\n{}```\n", shown());
-    assert!(readme.contains(&block), "put this into README.md, under \"Example\":\n\n{block}");
+    assert!(
+        readme.contains(&block),
+        "put this into README.md, under \"Write an entity\":\n\n{block}"
+    );
 }
 
 /// The idempotency key of each attempt.
@@ -31,9 +34,6 @@ async fn charge_card(key: &str, cents: u64) -> io::Result<String> {
 
 #[tokio::test]
 async fn readme_activity_retries_with_one_key() -> Result<(), BoxError> {
-    let code = include_str!("../../../docs/code/invoice.rs");
-    assert!(include_str!("../../../README.md").contains(code), "put this into README.md:\n{code}");
-
     let dir = tempfile::tempdir()?;
     let node = with_invoices(Node::builder(dir.path())).start().await?;
     let invoice = node.entity::<Invoice>("17")?;
