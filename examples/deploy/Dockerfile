@@ -2,6 +2,8 @@
 FROM rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
+# Pass `--build-arg DURACTOR_COMMIT=$(git rev-parse HEAD)` to have the status name the commit.
+ARG DURACTOR_COMMIT
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
     cargo build --locked --release -p orders -p duractor-cli \
