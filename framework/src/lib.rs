@@ -72,11 +72,11 @@
 //! | define an entity | [`EventSourced`], [`Handle`], [`Effect`] | [`entities`] |
 //! | store only an entity's latest state | [`DurableState`] | [`entities`] |
 //! | define events and commands, and change them later | [`Event`], [`Command`] | [`codec`] |
-//! | test that a release reads the data of earlier ones | [`SchemaFile`](schema::SchemaFile) | [`schema`] |
+//! | test that a release reads the data of earlier ones | [`SchemaFile`] | [`schema`] |
 //! | send a command | [`Node::entity`], [`EntityRef`] | [`entities`] |
-//! | send a command from outside the cluster | [`Client`](client::Client) | [`client`] |
+//! | send a command from outside the cluster | [`Client`] | [`client`] |
 //! | decide whether to retry a failed command | [`AskError::commit_status`], [`AskError::is_transient`] | |
-//! | attach a correlation id or a trace context | [`Metadata`](entities::Metadata), [`Tracer`](entities::Tracer) | [`entities`] |
+//! | attach a correlation id or a trace context | [`Metadata`], [`Tracer`] | [`entities`] |
 //! | change several entities atomically | [`Node::transaction`] | [`transaction`] |
 //! | keep the entities of different customers apart | [`Node::tenant`] | [`tenant`] |
 //! | check that simulation tests reach a rare code path | [`sometimes!`] | |
@@ -89,7 +89,7 @@
 //! | write a long process as an async function | [`NodeBuilder::workflow`] | [`workflow`] |
 //! | keep values by key, without events | [`Store`](store::Store) | [`store`] |
 //! | follow one entity as it changes | [`EntityRef::watch`] | [`watch`] |
-//! | list entities, or read stored events and past states | [`Node::keys`], [`EventQuery`](query::EventQuery) | [`query`] |
+//! | list entities, or read stored events and past states | [`Node::keys`], [`EventQuery`] | [`query`] |
 //! | build a read model | [`NodeBuilder::projection`] | [`projection`] |
 //! | run one task, or a fixed number, across the cluster | [`NodeBuilder::singleton`], [`NodeBuilder::workers`] | [`coordination`] |
 //! | run a task on a schedule, or only on the leader | [`NodeBuilder::scheduled`], [`NodeBuilder::leader_handler`] | [`coordination`] |
@@ -108,7 +108,7 @@
 //! | export and import events | [`Node::export`] | [`export`] |
 //! | encrypt stored data | [`Keyring`](encryption::Keyring) | [`encryption`] |
 //! | replicate to another cluster | [`NodeBuilder::site`] | [`site`] |
-//! | supply your own journal, transport or restore | [`Journal`](storage::Journal) | [`storage`], [`link`], [`restore`] |
+//! | supply your own journal, transport or restore | [`Journal`] | [`storage`], [`link`], [`restore`] |
 //!
 //! ## Other crates
 //!
