@@ -99,138 +99,6 @@ async fn stop(nodes: &[Node]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replacing_the_ca_and_all_certificates_fails_no_command() {
-    let home = tempfile::tempdir().unwrap();
-    let [old, new] = ["old", "new"].map(|it| DevCa::create(home.path().join(it), "test").unwrap());
-    let old_files = [old.node(1), old.node(2), old.node(3), old.client("web")].map(Result::unwrap);
-    // Certificates that are two thirds through their lifetime are no problem yet.
-    let start_s = Env::production().clock.now().0 / 1_000 - DAY_S * 2 / 3;
-    let new_files = [
-        for_one_day(&new, 1, start_s, &rcgen::PKCS_RSA_SHA256),
-        for_one_day(&new, 2, start_s, &rcgen::PKCS_ED25519),
-        for_one_day(&new, 3, start_s, &rcgen::PKCS_ECDSA_P384_SHA384),
-        new.client("web").unwrap(),
-    ];
-    let listen = free_addresses(3).unwrap();
-    let proxies = join_all(listen.iter().copied().map(Proxy::start)).await;
-    let seeds = format!("discovery.seeds = ['{}']", proxies[0].address);
-    let volume = |at: usize| {
-        let settings = match listen.get(at) {
-            Some(listen) => format!(
-                "node.number = {}\nnet = {{ listen = '{listen}', advertise = '{}' }}\n{}",
-                at + 1,
-                proxies[at].address,
-                if at == 0 { "" } else { &seeds },
-            ),
-            None => seeds.clone(),
-        };
-        Volume::new(home.path().join(at.to_string()), &settings)
-    };
-    let volumes = [0, 1, 2, 3].map(volume);
-    let publish = |cas: &[&DevCa], files: &[TlsFiles; 4], settings: &str| {
-        for (volume, own) in volumes.iter().zip(files) {
-            volume.publish(cas, own, settings);
-        }
-    };
-    publish(&[&old], &old_files, "");
-    let mut nodes = vec![volumes[0].start(true).await];
-    nodes.extend(join_all(volumes[1..3].iter().map(|volume| volume.start(false))).await);
-    let clusters: Vec<_> = nodes.iter().map(|node| node.cluster().unwrap()).collect();
-    let client = Client::connect(volumes[3].config(), Env::production()).await.unwrap();
-    let is_whole = || {
-        let has_voters = |shard| clusters[0].groups().group(ShardId(shard)).voters.len() == 3;
-        let is_well =
-            |it: &&Cluster| it.transport().peers().len() == 2 && it.status().problems.is_empty();
-        (0..SHARDS).all(has_voters) && clusters.iter().all(is_well) && client.linked().len() == 3
-    };
-    wait_until("the cluster is whole", is_whole).await;
-    let in_use = || -> Vec<Certificates> {
-        clusters
-            .iter()
-            .map(|it| it.certificates())
-            .chain([client.certificates()])
-            .flatten()
-            .collect()
-    };
-
-    // Without request ids, a command that is in flight on a link that closes is not retried.
-    let running = Arc::new(AtomicBool::new(true));
-    let load = |task: usize| {
-        let (key, running) = (task.to_string(), running.clone());
-        let (node, client) = (nodes.get(task % 4).cloned(), client.clone());
-        tokio::spawn(async move {
-            let mut added = 0;
-            while running.load(SeqCst) {
-                let add = Add { by: 1 };
-                let total = match &node {
-                    Some(node) => {
-                        node.entity::<Counter>(&key).unwrap().ask(add).timeout(TIMEOUT).await
-                    }
-                    None => client.entity::<Counter>(&key).unwrap().ask(add).timeout(TIMEOUT).await,
-                };
-                added += 1;
-                assert_eq!(total.unwrap(), added);
-            }
-            added
-        })
-    };
-    let tasks: Vec<_> = (0..8).map(load).collect();
-    let before: Vec<_> = in_use().into_iter().map(|it| it.fingerprint).collect();
-    publish(&[&old, &new], &old_files, "");
-    wait_until("both CAs are trusted", || in_use().iter().all(|it| it.trusted.len() == 2)).await;
-    let connections = || proxies.iter().map(|proxy| proxy.tapes().len()).sum::<usize>();
-    let connected = connections();
-    publish(&[&old, &new], &new_files, "");
-    wait_until("all are renewed", || in_use().iter().all(|it| !before.contains(&it.fingerprint)))
-        .await;
-    // Denying the old certificates would close at once any link that still relied on one.
-    publish(&[&new], &new_files, &format!("deny.certificates = {before:?}"));
-    let denies = |it: &&Cluster| it.current_config().deny.certificates.len() == 4;
-    wait_until("the old CA is gone", || {
-        in_use().iter().all(|it| it.trusted.len() == 1) && clusters.iter().all(denies)
-    })
-    .await;
-    running.store(false, SeqCst);
-    let totals: Vec<_> = join_all(tasks).await.into_iter().map(Result::unwrap).collect();
-    assert!(totals.iter().all(|total| *total > 0), "{totals:?}");
-    wait_until("no problem is left", is_whole).await;
-    assert_eq!(connections(), connected, "every link stayed up");
-
-    // Only the new certificates can establish these links: six of them, of three connections each.
-    proxies.iter().for_each(Proxy::cut);
-    wait_until("all have reconnected", || connections() >= connected + 18 && is_whole()).await;
-    for (key, total) in totals.iter().enumerate() {
-        let get = client.entity::<Counter>(&key.to_string()).unwrap().ask(Get {});
-        assert_eq!(get.with_generated_request_id().timeout(TIMEOUT).await.unwrap(), *total);
-    }
-    let late = Volume::new(home.path().join("late"), &seeds);
-    late.publish(&[&old, &new], &old.client("late").unwrap(), "timing.join_timeout_ms = 500");
-    let rejected = Client::connect(late.config(), Env::production()).await;
-    assert!(matches!(rejected, Err(ClusterError::TimedOut { .. })));
-
-    let series = nodes[0].metrics();
-    let value = |name: &str, label: &str| {
-        let mut named = series.iter().filter(|it| it.name == format!("duractor_{name}"));
-        named.find(|it| it.labels[1].1 == label).unwrap().value.clone()
-    };
-    for peer in ["2", "3", "clients"] {
-        for name in ["link_sent_bytes_total", "link_received_bytes_total"] {
-            assert!(matches!(value(name, peer), Value::Counter(1..)), "{name} of {peer}");
-        }
-    }
-    for (name, label, seconds) in [
-        ("certificate_start_timestamp_seconds", "node", start_s),
-        ("certificate_expiry_timestamp_seconds", "node", start_s + DAY_S),
-        // The end of the year 4095.
-        ("certificate_expiry_timestamp_seconds", "ca", 67_090_118_400),
-    ] {
-        assert_eq!(value(name, label), Value::Gauge(seconds as f64), "{name} of {label}");
-    }
-    client.shutdown().await;
-    stop(&nodes).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn denied_node_cannot_rejoin_with_an_empty_disk() {
     let (home, ca) = home_with_ca();
     let volume = |node: u32| {
@@ -304,4 +172,152 @@ async fn only_valid_edits_of_reloadable_settings_take_effect() {
     assert_eq!(cluster.current_config().deny.certificates.len(), 1);
     client.shutdown().await;
     stop(&[node]).await;
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn replacing_the_ca_and_all_certificates_fails_no_command() {
+        let home = tempfile::tempdir().unwrap();
+        let [old, new] =
+            ["old", "new"].map(|it| DevCa::create(home.path().join(it), "test").unwrap());
+        let old_files =
+            [old.node(1), old.node(2), old.node(3), old.client("web")].map(Result::unwrap);
+        // Certificates that are two thirds through their lifetime are no problem yet.
+        let start_s = Env::production().clock.now().0 / 1_000 - DAY_S * 2 / 3;
+        let new_files = [
+            for_one_day(&new, 1, start_s, &rcgen::PKCS_RSA_SHA256),
+            for_one_day(&new, 2, start_s, &rcgen::PKCS_ED25519),
+            for_one_day(&new, 3, start_s, &rcgen::PKCS_ECDSA_P384_SHA384),
+            new.client("web").unwrap(),
+        ];
+        let listen = free_addresses(3).unwrap();
+        let proxies = join_all(listen.iter().copied().map(Proxy::start)).await;
+        let seeds = format!("discovery.seeds = ['{}']", proxies[0].address);
+        let volume = |at: usize| {
+            let settings = match listen.get(at) {
+                Some(listen) => format!(
+                    "node.number = {}\nnet = {{ listen = '{listen}', advertise = '{}' }}\n{}",
+                    at + 1,
+                    proxies[at].address,
+                    if at == 0 { "" } else { &seeds },
+                ),
+                None => seeds.clone(),
+            };
+            Volume::new(home.path().join(at.to_string()), &settings)
+        };
+        let volumes = [0, 1, 2, 3].map(volume);
+        let publish = |cas: &[&DevCa], files: &[TlsFiles; 4], settings: &str| {
+            for (volume, own) in volumes.iter().zip(files) {
+                volume.publish(cas, own, settings);
+            }
+        };
+        publish(&[&old], &old_files, "");
+        let mut nodes = vec![volumes[0].start(true).await];
+        nodes.extend(join_all(volumes[1..3].iter().map(|volume| volume.start(false))).await);
+        let clusters: Vec<_> = nodes.iter().map(|node| node.cluster().unwrap()).collect();
+        let client = Client::connect(volumes[3].config(), Env::production()).await.unwrap();
+        let is_whole = || {
+            let has_voters = |shard| clusters[0].groups().group(ShardId(shard)).voters.len() == 3;
+            let is_well = |it: &&Cluster| {
+                it.transport().peers().len() == 2 && it.status().problems.is_empty()
+            };
+            (0..SHARDS).all(has_voters)
+                && clusters.iter().all(is_well)
+                && client.linked().len() == 3
+        };
+        wait_until("the cluster is whole", is_whole).await;
+        let in_use = || -> Vec<Certificates> {
+            clusters
+                .iter()
+                .map(|it| it.certificates())
+                .chain([client.certificates()])
+                .flatten()
+                .collect()
+        };
+
+        // Without request ids, a command that is in flight on a link that closes is not retried.
+        let running = Arc::new(AtomicBool::new(true));
+        let load = |task: usize| {
+            let (key, running) = (task.to_string(), running.clone());
+            let (node, client) = (nodes.get(task % 4).cloned(), client.clone());
+            tokio::spawn(async move {
+                let mut added = 0;
+                while running.load(SeqCst) {
+                    let add = Add { by: 1 };
+                    let total = match &node {
+                        Some(node) => {
+                            node.entity::<Counter>(&key).unwrap().ask(add).timeout(TIMEOUT).await
+                        }
+                        None => {
+                            client.entity::<Counter>(&key).unwrap().ask(add).timeout(TIMEOUT).await
+                        }
+                    };
+                    added += 1;
+                    assert_eq!(total.unwrap(), added);
+                }
+                added
+            })
+        };
+        let tasks: Vec<_> = (0..8).map(load).collect();
+        let before: Vec<_> = in_use().into_iter().map(|it| it.fingerprint).collect();
+        publish(&[&old, &new], &old_files, "");
+        wait_until("both CAs are trusted", || in_use().iter().all(|it| it.trusted.len() == 2))
+            .await;
+        let connections = || proxies.iter().map(|proxy| proxy.tapes().len()).sum::<usize>();
+        let connected = connections();
+        publish(&[&old, &new], &new_files, "");
+        wait_until("all are renewed", || {
+            in_use().iter().all(|it| !before.contains(&it.fingerprint))
+        })
+        .await;
+        // Denying the old certificates would close at once any link that still relied on one.
+        publish(&[&new], &new_files, &format!("deny.certificates = {before:?}"));
+        let denies = |it: &&Cluster| it.current_config().deny.certificates.len() == 4;
+        wait_until("the old CA is gone", || {
+            in_use().iter().all(|it| it.trusted.len() == 1) && clusters.iter().all(denies)
+        })
+        .await;
+        running.store(false, SeqCst);
+        let totals: Vec<_> = join_all(tasks).await.into_iter().map(Result::unwrap).collect();
+        assert!(totals.iter().all(|total| *total > 0), "{totals:?}");
+        wait_until("no problem is left", is_whole).await;
+        assert_eq!(connections(), connected, "every link stayed up");
+
+        // Only the new certificates can establish these links: six of them, of three connections
+        // each.
+        proxies.iter().for_each(Proxy::cut);
+        wait_until("all have reconnected", || connections() >= connected + 18 && is_whole()).await;
+        for (key, total) in totals.iter().enumerate() {
+            let get = client.entity::<Counter>(&key.to_string()).unwrap().ask(Get {});
+            assert_eq!(get.with_generated_request_id().timeout(TIMEOUT).await.unwrap(), *total);
+        }
+        let late = Volume::new(home.path().join("late"), &seeds);
+        late.publish(&[&old, &new], &old.client("late").unwrap(), "timing.join_timeout_ms = 500");
+        let rejected = Client::connect(late.config(), Env::production()).await;
+        assert!(matches!(rejected, Err(ClusterError::TimedOut { .. })));
+
+        let series = nodes[0].metrics();
+        let value = |name: &str, label: &str| {
+            let mut named = series.iter().filter(|it| it.name == format!("duractor_{name}"));
+            named.find(|it| it.labels[1].1 == label).unwrap().value.clone()
+        };
+        for peer in ["2", "3", "clients"] {
+            for name in ["link_sent_bytes_total", "link_received_bytes_total"] {
+                assert!(matches!(value(name, peer), Value::Counter(1..)), "{name} of {peer}");
+            }
+        }
+        for (name, label, seconds) in [
+            ("certificate_start_timestamp_seconds", "node", start_s),
+            ("certificate_expiry_timestamp_seconds", "node", start_s + DAY_S),
+            // The end of the year 4095.
+            ("certificate_expiry_timestamp_seconds", "ca", 67_090_118_400),
+        ] {
+            assert_eq!(value(name, label), Value::Gauge(seconds as f64), "{name} of {label}");
+        }
+        client.shutdown().await;
+        stop(&nodes).await;
+    }
 }

@@ -65,44 +65,6 @@ async fn node_unreachable_only_from_leader_is_not_replaced() {
     stop_all(clusters).await;
 }
 
-/// The slow node is the cluster leader, which has to detect its own condition.
-#[tokio::test(start_paused = true)]
-async fn node_with_slow_log_loses_leaderships_and_regains_them() {
-    let place = Place::new(6);
-    let clusters = start(&place, 3).await;
-    let unhealthy = place.world.group_of(0).leader.unwrap();
-    let (voted, before) = (place.kept(unhealthy), place.led(unhealthy));
-    assert!(before > 0);
-    let transfers = || place.world.transfers.lock().unwrap().len();
-    let first = transfers();
-    place.world.delays.lock().unwrap().insert(unhealthy, 3_000);
-    sleep(secs(4)).await;
-    assert_eq!(transfers(), first, "a brief slowdown causes no transfer");
-    place.until("the unhealthy node to lead nothing", || place.led(unhealthy) == 0).await;
-    assert_eq!(place.kept(unhealthy), voted, "it keeps its replicas and votes");
-    // The new cluster leader reaches the same conclusion.
-    let report_count =
-        || clusters.iter().filter_map(|cluster| sight(cluster, unhealthy)?.sick).count();
-    place.until("all nodes to see it as unhealthy", || report_count() == clusters.len()).await;
-    let what = format!(
-        "node {unhealthy}: unhealthy and will not lead shards until it recovers: its log is slow"
-    );
-    let has_problem = |cluster: &Cluster| cluster.status().problems.contains(&what);
-    place.until("all nodes to report the problem", || clusters.iter().all(has_problem)).await;
-    let moved = transfers();
-    sleep(secs(120)).await;
-    let to_it = |transfers: &[(ShardId, Member)]| transfers.iter().any(|(_, to)| *to == unhealthy);
-    assert!(!to_it(&place.world.transfers.lock().unwrap()[moved..]), "no leadership returns to it");
-    let others: BTreeSet<_> = place.world.groups().iter().filter_map(|g| g.leader).collect();
-    assert_eq!(others.len(), 2, "both healthy nodes lead");
-
-    place.world.delays.lock().unwrap().clear();
-    sleep(secs(25)).await;
-    assert_eq!(place.led(unhealthy), 0, "it must stay healthy for longer first");
-    place.until("the node to lead again", || place.led(unhealthy) == before).await;
-    stop_all(clusters).await;
-}
-
 /// Cause: a full disk rejects writes before they queue, so the log did not look slow. Consequence:
 /// the node kept its leaderships, and those shards accepted no writes until disk space was freed.
 /// Fix: the node counts as unhealthy and reports the reason.
@@ -123,4 +85,51 @@ async fn node_with_full_disk_transfers_leaderships() {
     place.world.full.lock().unwrap().clear();
     place.until("the node to lead again", || place.led(full) > 0).await;
     stop_all(clusters).await;
+}
+
+mod slow {
+    use super::*;
+
+    /// The slow node is the cluster leader, which has to detect its own condition.
+    #[tokio::test(start_paused = true)]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn node_with_slow_log_loses_leaderships_and_regains_them() {
+        let place = Place::new(6);
+        let clusters = start(&place, 3).await;
+        let unhealthy = place.world.group_of(0).leader.unwrap();
+        let (voted, before) = (place.kept(unhealthy), place.led(unhealthy));
+        assert!(before > 0);
+        let transfers = || place.world.transfers.lock().unwrap().len();
+        let first = transfers();
+        place.world.delays.lock().unwrap().insert(unhealthy, 3_000);
+        sleep(secs(4)).await;
+        assert_eq!(transfers(), first, "a brief slowdown causes no transfer");
+        place.until("the unhealthy node to lead nothing", || place.led(unhealthy) == 0).await;
+        assert_eq!(place.kept(unhealthy), voted, "it keeps its replicas and votes");
+        // The new cluster leader reaches the same conclusion.
+        let report_count =
+            || clusters.iter().filter_map(|cluster| sight(cluster, unhealthy)?.sick).count();
+        place.until("all nodes to see it as unhealthy", || report_count() == clusters.len()).await;
+        let what = format!(
+            "node {unhealthy}: unhealthy and will not lead shards until it recovers: its log is slow"
+        );
+        let has_problem = |cluster: &Cluster| cluster.status().problems.contains(&what);
+        place.until("all nodes to report the problem", || clusters.iter().all(has_problem)).await;
+        let moved = transfers();
+        sleep(secs(120)).await;
+        let to_it =
+            |transfers: &[(ShardId, Member)]| transfers.iter().any(|(_, to)| *to == unhealthy);
+        assert!(
+            !to_it(&place.world.transfers.lock().unwrap()[moved..]),
+            "no leadership returns to it"
+        );
+        let others: BTreeSet<_> = place.world.groups().iter().filter_map(|g| g.leader).collect();
+        assert_eq!(others.len(), 2, "both healthy nodes lead");
+
+        place.world.delays.lock().unwrap().clear();
+        sleep(secs(25)).await;
+        assert_eq!(place.led(unhealthy), 0, "it must stay healthy for longer first");
+        place.until("the node to lead again", || place.led(unhealthy) == before).await;
+        stop_all(clusters).await;
+    }
 }

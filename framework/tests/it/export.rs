@@ -296,18 +296,6 @@ async fn incomplete_export_is_rejected() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn long_streams_span_batches_and_reads() {
-    let node = fresh().await;
-    let text: String =
-        (0..17_000).map(|n| added(["a", "b"][usize::from(n % 100 == 0)], 1)).collect();
-    let error = import(&node, format!("{text}{}", added("a", 1).replace("by", "to"))).await;
-    assert_eq!(error.unwrap_err().bad_lines()[0].line, 17_001);
-    assert_eq!(import(&node, text).await.unwrap().events, 17_000);
-    assert_eq!((total(&node, "a").await, total(&node, "b").await), (16_830, 170));
-    assert!(export(&node, Selection::default()).await.ends_with(":17000}\n"));
-}
-
-#[tokio::test(start_paused = true)]
 async fn entity_in_memory_sees_imported_events_and_loses_no_command() {
     let world = world(1);
     let node = start(&world, EntitySettings::default()).await;
@@ -438,4 +426,21 @@ async fn full_disk_fails_the_check() {
         assert_mentions(&assert_err!(result, ImportError::Unavailable(_)).to_string(), &["full"]);
     }
     assert_eq!(import(&node, added("old", 1)).await.unwrap().skipped, 1);
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn long_streams_span_batches_and_reads() {
+        let node = fresh().await;
+        let text: String =
+            (0..17_000).map(|n| added(["a", "b"][usize::from(n % 100 == 0)], 1)).collect();
+        let error = import(&node, format!("{text}{}", added("a", 1).replace("by", "to"))).await;
+        assert_eq!(error.unwrap_err().bad_lines()[0].line, 17_001);
+        assert_eq!(import(&node, text).await.unwrap().events, 17_000);
+        assert_eq!((total(&node, "a").await, total(&node, "b").await), (16_830, 170));
+        assert!(export(&node, Selection::default()).await.ends_with(":17000}\n"));
+    }
 }

@@ -98,44 +98,6 @@ impl Rig {
     }
 }
 
-/// Cause: a node that was cut off posted its own view, possibly late, and then fell silent.
-/// Consequence: the last health event stayed `unavailable` on a healthy cluster. Fix: the node that
-/// keeps the group repeats the state after another node has passed events on.
-#[tokio::test(start_paused = true)]
-async fn late_events_of_a_partition_are_corrected() {
-    for (isolated, blocked) in [(3, 3), (1, 2)] {
-        let rig = Rig::start().await;
-        rig.receiver.blocked.store(blocked, SeqCst);
-        rig.isolate(isolated);
-        sleep(secs(10)).await;
-        rig.place.network.restore_links();
-        sleep(secs(10)).await;
-        rig.receiver.blocked.store(0, SeqCst);
-        rig.receiver.assert_all_clear().await;
-    }
-}
-
-/// Cause: a node forgot in a restart what it had reported. Consequence: the outages that it saw
-/// while it was cut off never ended. Fix: the state is repeated when a subscriber leaves or joins.
-#[tokio::test(start_paused = true)]
-async fn events_of_an_isolated_node_are_corrected_after_its_death() {
-    for isolated in [1, 3] {
-        let mut rig = Rig::start().await;
-        rig.receiver.blocked.store(isolated.into(), SeqCst);
-        rig.isolate(isolated);
-        sleep(secs(2)).await;
-        rig.receiver.blocked.store(0, SeqCst);
-        assert_eq!(rig.receiver.after(2).await.0, Unavailable);
-        sleep(secs(6)).await;
-        rig.kill(isolated).await;
-        assert_eq!(rig.receiver.after(1).await, (Degraded, vec![isolated], vec![]));
-        rig.place.network.restore_links();
-        let restarted = rig.place.start(isolated).await.unwrap();
-        rig.run(&restarted).await;
-        rig.receiver.assert_all_clear().await;
-    }
-}
-
 /// Cause: a node that took a group over reported only later changes. Consequence: the events that
 /// its predecessor had not posted were never replaced. Fix: it repeats the state.
 #[tokio::test(start_paused = true)]
@@ -173,5 +135,50 @@ async fn restart_ends_the_reported_faults() {
             assert_eq!(changes.recv().now_or_never(), None, "only groups get repetitions");
         }
         node.shutdown().await;
+    }
+}
+
+mod slow {
+    use super::*;
+
+    /// Cause: a node forgot in a restart what it had reported. Consequence: the outages that it saw
+    /// while it was cut off never ended. Fix: the state is repeated when a subscriber leaves or
+    /// joins.
+    #[tokio::test(start_paused = true)]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn events_of_an_isolated_node_are_corrected_after_its_death() {
+        for isolated in [1, 3] {
+            let mut rig = Rig::start().await;
+            rig.receiver.blocked.store(isolated.into(), SeqCst);
+            rig.isolate(isolated);
+            sleep(secs(2)).await;
+            rig.receiver.blocked.store(0, SeqCst);
+            assert_eq!(rig.receiver.after(2).await.0, Unavailable);
+            sleep(secs(6)).await;
+            rig.kill(isolated).await;
+            assert_eq!(rig.receiver.after(1).await, (Degraded, vec![isolated], vec![]));
+            rig.place.network.restore_links();
+            let restarted = rig.place.start(isolated).await.unwrap();
+            rig.run(&restarted).await;
+            rig.receiver.assert_all_clear().await;
+        }
+    }
+
+    /// Cause: a node that was cut off posted its own view, possibly late, and then fell silent.
+    /// Consequence: the last health event stayed `unavailable` on a healthy cluster. Fix: the node
+    /// that keeps the group repeats the state after another node has passed events on.
+    #[tokio::test(start_paused = true)]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn late_events_of_a_partition_are_corrected() {
+        for (isolated, blocked) in [(3, 3), (1, 2)] {
+            let rig = Rig::start().await;
+            rig.receiver.blocked.store(blocked, SeqCst);
+            rig.isolate(isolated);
+            sleep(secs(10)).await;
+            rig.place.network.restore_links();
+            sleep(secs(10)).await;
+            rig.receiver.blocked.store(0, SeqCst);
+            rig.receiver.assert_all_clear().await;
+        }
     }
 }

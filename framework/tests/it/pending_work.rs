@@ -547,24 +547,6 @@ async fn reminder_is_retried_soon_after_rejected_write() {
     finish(node).await;
 }
 
-/// Setting the clock back makes a reminder late, never early. Setting it forward fires the
-/// reminder, exactly once.
-#[tokio::test(start_paused = true)]
-async fn reminders_follow_the_wall_clock() {
-    let (_, wall, node) = fresh().await;
-    bell(&node, "a").ask(wait("x", 3_600_000)).await.unwrap();
-    wall.ahead_ms.fetch_sub(1_800_000, SeqCst);
-    sleep(secs(3_700)).await;
-    assert!(heard(&node, "a").await.is_empty());
-    wall.ahead_ms.fetch_add(3_600_000, SeqCst);
-    sleep(secs(6)).await;
-    assert_eq!(notes(&heard(&node, "a").await), ["x"]);
-    wall.ahead_ms.fetch_sub(3_600_000, SeqCst);
-    sleep(secs(7_200)).await;
-    assert_eq!(notes(&heard(&node, "a").await), ["x"]);
-    finish(node).await;
-}
-
 #[tokio::test(start_paused = true)]
 async fn periodic_reminder_skips_missed_occurrences() {
     let (world, wall, node) = fresh().await;
@@ -700,4 +682,27 @@ async fn framework_event_names_are_reserved() {
     let started = World::new().builder().register(Greedy).start().await;
     let Err(error) = started.map(drop) else { panic!("the node should not have started") };
     assert!(matches!(error, NodeError::Schemas { what: "events", .. }), "{error}");
+}
+
+mod slow {
+    use super::*;
+
+    /// Setting the clock back makes a reminder late, never early. Setting it forward fires the
+    /// reminder, exactly once.
+    #[tokio::test(start_paused = true)]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn reminders_follow_the_wall_clock() {
+        let (_, wall, node) = fresh().await;
+        bell(&node, "a").ask(wait("x", 3_600_000)).await.unwrap();
+        wall.ahead_ms.fetch_sub(1_800_000, SeqCst);
+        sleep(secs(3_700)).await;
+        assert!(heard(&node, "a").await.is_empty());
+        wall.ahead_ms.fetch_add(3_600_000, SeqCst);
+        sleep(secs(6)).await;
+        assert_eq!(notes(&heard(&node, "a").await), ["x"]);
+        wall.ahead_ms.fetch_sub(3_600_000, SeqCst);
+        sleep(secs(7_200)).await;
+        assert_eq!(notes(&heard(&node, "a").await), ["x"]);
+        finish(node).await;
+    }
 }

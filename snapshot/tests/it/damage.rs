@@ -234,40 +234,6 @@ async fn valid_snapshots_are_salvaged_from_damaged_file() {
     assert_eq!(open(&disk).await.expect("opens").damaged(), 0);
 }
 
-/// Cause: redb is not notified of a full disk, so a damaged store was copied to the end.
-/// Consequence: data that did not fit on disk filled the memory. Fix: the copy stops at the first
-/// part that does not fit.
-#[tokio::test]
-async fn salvage_stops_immediately_on_full_disk() {
-    silence_redb_panics();
-    let mut tried = Vec::new();
-    for keys in [8, 24] {
-        let options =
-            || SnapshotOptions { compression: Compression::None, ..SnapshotOptions::default() };
-        let disk = CrashDisk::default();
-        let store = open_with(&disk, options()).await.expect("opens");
-        for key in 0..keys {
-            let state = vec![if key == 0 { 8 } else { 7 }; 1 << 20].into();
-            let large = Snapshot { state, ..snap(&format!("{key:02}"), 1) };
-            store.save(vec![large], Retention::All).await.expect("saves");
-        }
-        store.shutdown().await;
-        disk.change(&path(), |bytes| {
-            let of_first = |page: &&mut [u8]| page.iter().all(|byte| *byte == 8);
-            bytes.chunks_mut(4096).filter(of_first).for_each(|page| page[0] = 9);
-        });
-        disk.set_fault(Fault::Capacity(disk.allocated() + (2 << 20)));
-        let error = open_with(&disk, options()).await.map(drop).expect_err("the disk is full");
-        let SnapshotError::DiskFull { message } = &error else { panic!("{error}") };
-        assert!(
-            message.starts_with("not enough disk space for a copy of the damaged /data/"),
-            "{message}"
-        );
-        tried.push(disk.operations());
-    }
-    assert_eq!(tried[0], tried[1], "the copy stops equally early with more data to copy");
-}
-
 /// Cause: an unreadable page was treated as empty and stayed that way in redb's cache. Consequence:
 /// after one failed read, entities with deleted events were quarantined until their node restarted,
 /// although their snapshots were intact. Fix: such a load returns an error, and the file is
@@ -306,5 +272,40 @@ mod slow {
     async fn any_damage_never_yields_wrong_state() {
         damaged_stores(KEYS, &ALL_DAMAGE, 0..500).await;
         damaged_stores(DEEP_KEYS, &ALL_DAMAGE, 0..30).await;
+    }
+
+    /// Cause: redb is not notified of a full disk, so a damaged store was copied to the end.
+    /// Consequence: data that did not fit on disk filled the memory. Fix: the copy stops at the
+    /// first part that does not fit.
+    #[tokio::test]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn salvage_stops_immediately_on_full_disk() {
+        silence_redb_panics();
+        let mut tried = Vec::new();
+        for keys in [8, 24] {
+            let options =
+                || SnapshotOptions { compression: Compression::None, ..SnapshotOptions::default() };
+            let disk = CrashDisk::default();
+            let store = open_with(&disk, options()).await.expect("opens");
+            for key in 0..keys {
+                let state = vec![if key == 0 { 8 } else { 7 }; 1 << 20].into();
+                let large = Snapshot { state, ..snap(&format!("{key:02}"), 1) };
+                store.save(vec![large], Retention::All).await.expect("saves");
+            }
+            store.shutdown().await;
+            disk.change(&path(), |bytes| {
+                let of_first = |page: &&mut [u8]| page.iter().all(|byte| *byte == 8);
+                bytes.chunks_mut(4096).filter(of_first).for_each(|page| page[0] = 9);
+            });
+            disk.set_fault(Fault::Capacity(disk.allocated() + (2 << 20)));
+            let error = open_with(&disk, options()).await.map(drop).expect_err("the disk is full");
+            let SnapshotError::DiskFull { message } = &error else { panic!("{error}") };
+            assert!(
+                message.starts_with("not enough disk space for a copy of the damaged /data/"),
+                "{message}"
+            );
+            tried.push(disk.operations());
+        }
+        assert_eq!(tried[0], tried[1], "the copy stops equally early with more data to copy");
     }
 }

@@ -346,23 +346,6 @@ fn deleted_entity_completes_its_call_without_the_result() {
     assert_eq!(kit.block_on(kit.node().keys::<Order>(None, 10)).unwrap(), [""; 0]);
 }
 
-/// Cause: an entity that was passivated postponed the wakeup that its activity had just requested.
-/// Consequence: its call waited for ten minutes. Fix: a wakeup that is due is not postponed.
-#[test]
-fn parked_call_runs_although_its_entity_is_evicted_during_the_wakeup() {
-    const CALLS: usize = 2_000;
-    let (mut kit, attempts) = kit(Order::default(), ActivitySettings::default().concurrency(500));
-    let order = |node: &Node, key: usize| node.entity::<Order>(&key.to_string()).unwrap();
-    let pay = |key| order(kit.node(), key).ask(Pay(Plan::TakeMs(1_500))).into_future();
-    kit.block_on(futures_util::future::try_join_all((0..CALLS).map(pay))).unwrap();
-    // The parked entities become the next to be evicted, so waking some of them evicts the others.
-    kit.advance(millis(100));
-    let read = |key| order(kit.node(), key).ask(Outcomes).into_future();
-    kit.block_on(futures_util::future::try_join_all((0..1_024 + 500).map(read))).unwrap();
-    kit.advance(secs(10));
-    assert_eq!(attempts.counts(), (CALLS, CALLS));
-}
-
 #[test]
 fn entity_that_keeps_calling_writes_to_the_wakeup_index_once() {
     let (mut kit, _) = kit(Order::default(), ActivitySettings::default());
@@ -506,5 +489,26 @@ mod slow {
         });
         let (all, keys) = attempts.counts();
         assert!(keys == 20 && all > 50, "{all} attempts with {keys} keys");
+    }
+
+    /// Cause: an entity that was passivated postponed the wakeup that its activity had just
+    /// requested. Consequence: its call waited for ten minutes. Fix: a wakeup that is due is not
+    /// postponed.
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn parked_call_runs_although_its_entity_is_evicted_during_the_wakeup() {
+        const CALLS: usize = 2_000;
+        let (mut kit, attempts) =
+            kit(Order::default(), ActivitySettings::default().concurrency(500));
+        let order = |node: &Node, key: usize| node.entity::<Order>(&key.to_string()).unwrap();
+        let pay = |key| order(kit.node(), key).ask(Pay(Plan::TakeMs(1_500))).into_future();
+        kit.block_on(futures_util::future::try_join_all((0..CALLS).map(pay))).unwrap();
+        // The parked entities become the next to be evicted, so waking some of them evicts the
+        // others.
+        kit.advance(millis(100));
+        let read = |key| order(kit.node(), key).ask(Outcomes).into_future();
+        kit.block_on(futures_util::future::try_join_all((0..1_024 + 500).map(read))).unwrap();
+        kit.advance(secs(10));
+        assert_eq!(attempts.counts(), (CALLS, CALLS));
     }
 }

@@ -97,29 +97,6 @@ fn replaced_node_that_is_ready_can_take_over() {
 }
 
 #[test]
-fn node_with_a_full_disk_steps_aside_and_returns() {
-    passes(with_witness(2).config("log.segment_bytes", "16384"), 1, async |world: World| {
-        for (full, other) in [(1, 2), (2, 1)] {
-            until_protected(&world).await;
-            world.fill_disk(full);
-            let counter = || world.entity::<Counter>("filler").at(other).retry_timeout(secs(1));
-            while world.node(full).unwrap().journal().shortage(ShardId(0)).is_none() {
-                let _ = counter().ask(Count).await;
-            }
-            until_reported(&world, other, "writes to shard 0, shard 1 have only one copy").await;
-            world.advance(secs(3)).await;
-            for _ in 0..30 {
-                counter().ask(Count).await.unwrap();
-                world.advance(secs(1)).await;
-            }
-            assert!(world.node(full).unwrap().readiness().is_err());
-            world.heal();
-        }
-        until_protected(&world).await;
-    });
-}
-
-#[test]
 fn takeover_outwaits_the_seat_of_a_process_that_has_not_resigned() {
     passes(with_witness(2), 1, async |world: World| {
         until_protected(&world).await;
@@ -284,4 +261,33 @@ async fn store_without_conditional_writes_grants_nothing() {
     let witness = Witness::new(Arc::new(Unconditional(MemoryStore::default())));
     let error = witness.create(7, 1, Vec::new()).await.unwrap_err();
     assert!(error.to_string().contains("conditional writes"), "{error}");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn node_with_a_full_disk_steps_aside_and_returns() {
+        passes(with_witness(2).config("log.segment_bytes", "16384"), 1, async |world: World| {
+            for (full, other) in [(1, 2), (2, 1)] {
+                until_protected(&world).await;
+                world.fill_disk(full);
+                let counter = || world.entity::<Counter>("filler").at(other).retry_timeout(secs(1));
+                while world.node(full).unwrap().journal().shortage(ShardId(0)).is_none() {
+                    let _ = counter().ask(Count).await;
+                }
+                until_reported(&world, other, "writes to shard 0, shard 1 have only one copy")
+                    .await;
+                world.advance(secs(3)).await;
+                for _ in 0..30 {
+                    counter().ask(Count).await.unwrap();
+                    world.advance(secs(1)).await;
+                }
+                assert!(world.node(full).unwrap().readiness().is_err());
+                world.heal();
+            }
+            until_protected(&world).await;
+        });
+    }
 }

@@ -159,16 +159,6 @@ fn failing() -> DiskFaults {
         .rule(Rule::on(Op::SyncDir, Fault::Eio).chance(0.02))
 }
 
-#[test]
-fn correct_log_survives() {
-    for faults in [DiskFaults::default(), failing(), failing().unordered()] {
-        for seed in 0..SEEDS {
-            run(seed, faults.clone(), Bug::None)
-                .unwrap_or_else(|reason| panic!("seed {seed}: {reason}"));
-        }
-    }
-}
-
 /// Flips one bit in a log of ten durable records and reopens it. Returns `true` if all records are
 /// returned or the log is rejected.
 fn flip(seed: u64, bug: Bug) -> bool {
@@ -211,6 +201,17 @@ mod slow {
             let caught = violations(&faults, bug);
             println!("{bug:?}: {caught} of {SEEDS} seeds");
             assert!(caught > 20, "{bug:?}: {caught}");
+        }
+    }
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn correct_log_survives() {
+        for faults in [DiskFaults::default(), failing(), failing().unordered()] {
+            for seed in 0..SEEDS {
+                run(seed, faults.clone(), Bug::None)
+                    .unwrap_or_else(|reason| panic!("seed {seed}: {reason}"));
+            }
         }
     }
 }

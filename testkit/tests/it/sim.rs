@@ -115,41 +115,6 @@ fn load(world: &World) {
     });
 }
 
-#[sim_test(app, seeds = 5, shards = 1)]
-async fn scripted_faults(world: World) -> Result<(), String> {
-    load(&world);
-    let account = world.entity::<Account>("carol");
-    account.ask(Deposit { cents: 5 }).await.map_err(|error| error.to_string())?;
-    world.partition(&[1], &[2, 3]);
-    world.skew_clock(2, 3_600_000);
-    world.slow_link(2, 3, millis(20));
-    let alone = account.clone().at(1).retry_timeout(millis(100));
-    if let Ok(balance) = alone.ask(Deposit { cents: 3 }).await {
-        return Err(format!("an isolated node acknowledged a deposit: {balance}"));
-    }
-    world.freeze(3, millis(300));
-    world.stall_disk(2, millis(300));
-    world.advance(secs(1)).await;
-    world.heal();
-    world.crash(2);
-    world.kill(3);
-    assert!(!world.is_up(2) && !world.is_up(3) && world.is_up(1));
-    world.restart(2);
-    let is_up = async || world.is_up(2);
-    world.until("node 2 is up", secs(20), is_up).await;
-    world.shut_down(1).await;
-    world.restart(1);
-    world.restart(3);
-    world.replace_disk(3);
-    world.advance(secs(2)).await;
-    let balance = account.ask(Balance).await.map_err(|error| error.to_string())?;
-    if balance == 5 || balance == 8 {
-        Ok(())
-    } else {
-        Err(format!("the balance is {balance} cents"))
-    }
-}
-
 #[sim_test(app, seeds = 5)]
 async fn full_disk_loses_nothing(world: World) {
     load(&world);
@@ -225,27 +190,6 @@ async fn full_disk_does_not_block_shards_for_long(world: World) {
         let written = async || scheduler.ask(Note { text: "x".repeat(8_000) }).await.is_ok();
         world.until("a page is written", secs(60), written).await;
     }
-}
-
-/// A node whose log fails counts as down: others own its shards, and it is part of no quorum.
-#[sim_test(app, seeds = 10)]
-async fn node_with_failed_disk_counts_as_down(world: World) {
-    load(&world);
-    world.advance(millis(300)).await;
-    world.disk(2).inject(Rule::on(Op::Sync, DiskFault::DropPages));
-    let is_out = async || {
-        let status = world.cluster(1).map(|cluster| cluster.status());
-        status.is_some_and(|status| {
-            let others = status.members.iter().filter(|member| member.up).count();
-            others == 2 && status.groups.iter().all(|group| group.leader.as_deref() != Some("2.1"))
-        })
-    };
-    world.until("the other nodes continue without it", secs(10), is_out).await;
-    let status = world.cluster(2).map(|cluster| cluster.status());
-    assert!(status.is_some_and(|status| !status.ready), "the node reports that it is not ready");
-    world.disk(2).heal();
-    world.kill(2);
-    world.restart(2);
 }
 
 /// Cause: freezing a frozen node did not extend the freeze. Consequence: a test that needed a long
@@ -590,30 +534,6 @@ fn failing_faults_are_minimized() {
     assert!(text.contains("\n1 of the "), "one fault is enough: {text}");
 }
 
-/// Cause: all panics counted as the same failure. Consequence: with fewer faults a different
-/// assertion failed, and only that one was reported. Fix: a panic's location is part of its
-/// identity.
-#[test]
-fn minimization_preserves_the_failure() {
-    let test = async |world: World| {
-        let kinds = [Fault::Crash, Fault::Partition];
-        world.nemesis(Nemesis::of(kinds).every(millis(100)));
-        world.advance(secs(2)).await;
-        let injected = world.faults();
-        let was_cut = injected.contains_key("partition");
-        assert!(!(was_cut && injected.contains_key("crash")), "both were injected");
-        assert!(!was_cut, "one was injected");
-    };
-    let sim = with(Mistake::None);
-    let both = |seed: &u64| {
-        let violation = sim.run(*seed, test).violation;
-        violation.is_some_and(|what| what.contains("both were injected"))
-    };
-    let seed = (0..50).find(both).expect("a seed with both");
-    let text = failure_message(|| sim.clone().seed_range(seed..seed + 1).test("the_test", test));
-    assert!(text.contains("both were injected"), "{text}");
-}
-
 #[test]
 fn test_without_seeds_fails() {
     let text =
@@ -707,15 +627,6 @@ fn seed_replays_with_selected_faults() {
     let variables = [("SIM_SEED", "3"), ("SIM_FAULTS", "none"), ("RUST_LOG", "duractor=info")];
     let printed = run_with_env(test, variables);
     assert_mentions(&printed, &[&format!("{test}: 1 seeds, "), ", faults {}, ", "INFO"]);
-}
-
-/// A cluster that cannot form is reported like any other violation.
-#[test]
-fn cluster_that_cannot_form_is_reported() {
-    let sim = with(Mistake::None).config("timing.heartbeat_ms", 0);
-    let outcome = sim.run(1, async |_| ());
-    assert_violation(&outcome, "never became fully replicated");
-    assert!(outcome.trace.iter().any(|line| line.contains("heartbeat_ms")), "{:?}", outcome.trace);
 }
 
 #[test]
@@ -1162,5 +1073,107 @@ mod slow {
             assert!(text.contains(" of account/"), "{mistake:?}: {text}");
             assert!(text.contains("replay: SIM_SEED="), "{mistake:?}: {text}");
         }
+    }
+
+    /// A cluster that cannot form is reported like any other violation.
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn cluster_that_cannot_form_is_reported() {
+        let sim = with(Mistake::None).config("timing.heartbeat_ms", 0);
+        let outcome = sim.run(1, async |_| ());
+        assert_violation(&outcome, "never became fully replicated");
+        assert!(
+            outcome.trace.iter().any(|line| line.contains("heartbeat_ms")),
+            "{:?}",
+            outcome.trace
+        );
+    }
+
+    /// A node whose log fails counts as down: others own its shards, and it is part of no quorum.
+    #[sim_test(app, seeds = 10)]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn node_with_failed_disk_counts_as_down(world: World) {
+        load(&world);
+        world.advance(millis(300)).await;
+        world.disk(2).inject(Rule::on(Op::Sync, DiskFault::DropPages));
+        let is_out = async || {
+            let status = world.cluster(1).map(|cluster| cluster.status());
+            status.is_some_and(|status| {
+                let others = status.members.iter().filter(|member| member.up).count();
+                others == 2
+                    && status.groups.iter().all(|group| group.leader.as_deref() != Some("2.1"))
+            })
+        };
+        world.until("the other nodes continue without it", secs(10), is_out).await;
+        let status = world.cluster(2).map(|cluster| cluster.status());
+        assert!(
+            status.is_some_and(|status| !status.ready),
+            "the node reports that it is not ready"
+        );
+        world.disk(2).heal();
+        world.kill(2);
+        world.restart(2);
+    }
+
+    #[sim_test(app, seeds = 5, shards = 1)]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn scripted_faults(world: World) -> Result<(), String> {
+        load(&world);
+        let account = world.entity::<Account>("carol");
+        account.ask(Deposit { cents: 5 }).await.map_err(|error| error.to_string())?;
+        world.partition(&[1], &[2, 3]);
+        world.skew_clock(2, 3_600_000);
+        world.slow_link(2, 3, millis(20));
+        let alone = account.clone().at(1).retry_timeout(millis(100));
+        if let Ok(balance) = alone.ask(Deposit { cents: 3 }).await {
+            return Err(format!("an isolated node acknowledged a deposit: {balance}"));
+        }
+        world.freeze(3, millis(300));
+        world.stall_disk(2, millis(300));
+        world.advance(secs(1)).await;
+        world.heal();
+        world.crash(2);
+        world.kill(3);
+        assert!(!world.is_up(2) && !world.is_up(3) && world.is_up(1));
+        world.restart(2);
+        let is_up = async || world.is_up(2);
+        world.until("node 2 is up", secs(20), is_up).await;
+        world.shut_down(1).await;
+        world.restart(1);
+        world.restart(3);
+        world.replace_disk(3);
+        world.advance(secs(2)).await;
+        let balance = account.ask(Balance).await.map_err(|error| error.to_string())?;
+        if balance == 5 || balance == 8 {
+            Ok(())
+        } else {
+            Err(format!("the balance is {balance} cents"))
+        }
+    }
+
+    /// Cause: all panics counted as the same failure. Consequence: with fewer faults a different
+    /// assertion failed, and only that one was reported. Fix: a panic's location is part of its
+    /// identity.
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn minimization_preserves_the_failure() {
+        let test = async |world: World| {
+            let kinds = [Fault::Crash, Fault::Partition];
+            world.nemesis(Nemesis::of(kinds).every(millis(100)));
+            world.advance(secs(2)).await;
+            let injected = world.faults();
+            let was_cut = injected.contains_key("partition");
+            assert!(!(was_cut && injected.contains_key("crash")), "both were injected");
+            assert!(!was_cut, "one was injected");
+        };
+        let sim = with(Mistake::None);
+        let both = |seed: &u64| {
+            let violation = sim.run(*seed, test).violation;
+            violation.is_some_and(|what| what.contains("both were injected"))
+        };
+        let seed = (0..50).find(both).expect("a seed with both");
+        let text =
+            failure_message(|| sim.clone().seed_range(seed..seed + 1).test("the_test", test));
+        assert!(text.contains("both were injected"), "{text}");
     }
 }

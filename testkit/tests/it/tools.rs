@@ -153,13 +153,6 @@ fn append_to_three_nodes() {
 }
 
 #[test]
-fn crash_passes_on_three_nodes() {
-    let result = crash_passes("--nodes 3");
-    assert!(result["nodes"] == 3 && result["acked"].as_u64() > Some(0), "{result}");
-    assert_eq!(result["replicas_equal"], true, "{result}");
-}
-
-#[test]
 fn crash_passes_on_one_node() {
     for target in ["journal", "entity"] {
         let result = crash_passes(&format!("--rounds 2 --target {target}"));
@@ -324,8 +317,8 @@ mod slow {
         }
     }
 
-    /// A seed produces the same run in any process and when run twice, and several processes together
-    /// report the same as one.
+    /// A seed produces the same run in any process and when run twice, and several processes
+    /// together report the same as one.
     #[test]
     #[ignore = "slow; .ci/full runs it"]
     fn sim_results_are_independent_of_process_count() {
@@ -508,5 +501,13 @@ mod slow {
             let (_, notes) = crash_fails(&line, "other");
             assert!(notes.contains(says), "{line}: {notes}");
         }
+    }
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn crash_passes_on_three_nodes() {
+        let result = crash_passes("--nodes 3");
+        assert!(result["nodes"] == 3 && result["acked"].as_u64() > Some(0), "{result}");
+        assert_eq!(result["replicas_equal"], true, "{result}");
     }
 }

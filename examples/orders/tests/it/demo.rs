@@ -131,21 +131,6 @@ async fn piped_log_has_bare_identifiers_and_no_color_codes() {
     assert!(!log.contains('\x1b'), "{log}");
 }
 
-#[test]
-fn cluster_survives_leader_kill_without_loss() {
-    let text = passed(demo(&["--nodes", "3", "--kills", "1"]));
-    assert_eq!(text.matches("SIGKILL").count(), 1, "{text}");
-    assert!(text.contains("is back and has caught up"), "{text}");
-    assert!(
-        text.contains("20 checkouts: 13 shipped and paid, 7 rejected and compensated"),
-        "{text}"
-    );
-    assert!(text.contains("the receiver got each notice once"), "{text}");
-    assert!(text.contains("each order paid by card has exactly one charge"), "{text}");
-    // Every order is read from every node.
-    assert!(row(&text, "orders checked").starts_with("120, with 870 events"), "{text}");
-}
-
 mod slow {
     use super::*;
 
@@ -157,9 +142,9 @@ mod slow {
         assert!(text.contains("was charged [") && !text.contains("exactly one charge"), "{text}");
     }
 
-    /// Cause: the servers' log filter hid the warning that a node could not hand off all its shards.
-    /// Consequence: the demo passed without the handoff that it is meant to show. Fix: the warning is
-    /// logged and fails the demo.
+    /// Cause: the servers' log filter hid the warning that a node could not hand off all its
+    /// shards. Consequence: the demo passed without the handoff that it is meant to show. Fix: the
+    /// warning is logged and fails the demo.
     #[test]
     #[ignore = "slow; .ci/full runs it"]
     fn incomplete_handoff_fails_the_demo() {
@@ -210,5 +195,21 @@ mod slow {
         assert_eq!(text.matches("stopped on SIGTERM").count(), 3, "{text}");
         assert!(text.contains("versions 2.0.0, 1.0.0, 1.0.0"), "{text}");
         assert!(text.contains(" 0 requests failed"), "{text}");
+    }
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn cluster_survives_leader_kill_without_loss() {
+        let text = passed(demo(&["--nodes", "3", "--kills", "1"]));
+        assert_eq!(text.matches("SIGKILL").count(), 1, "{text}");
+        assert!(text.contains("is back and has caught up"), "{text}");
+        assert!(
+            text.contains("20 checkouts: 13 shipped and paid, 7 rejected and compensated"),
+            "{text}"
+        );
+        assert!(text.contains("the receiver got each notice once"), "{text}");
+        assert!(text.contains("each order paid by card has exactly one charge"), "{text}");
+        // Every order is read from every node.
+        assert!(row(&text, "orders checked").starts_with("120, with 870 events"), "{text}");
     }
 }

@@ -328,29 +328,6 @@ async fn copy_of_a_directory_leaves_the_originals_objects() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn copy_leaves_the_objects_of_a_stopped_original() {
-    for url in ["", "file:///tier"] {
-        let site = Site::new();
-        let node = start(&site, "data", &config("file:///tier")).await;
-        fill(&node, 30).await;
-        node.shutdown().await;
-        copy_dir(&site.path("data"), &site.path("copy"));
-        // The second start finds a record that the copy has written itself.
-        for key in ["7", "8"] {
-            let copy = start(&site, "copy", &config(url)).await;
-            tokio::time::sleep(GRACE).await;
-            let error = erase(&copy, key).await.unwrap_err().to_string();
-            assert!(error.contains("after a copy") && error.contains("tier clean"), "{error}");
-            tokio::time::sleep(10 * GRACE).await;
-            copy.shutdown().await;
-        }
-        let node = start(&site, "data", &config("file:///tier")).await;
-        check(&node, 30).await;
-        node.shutdown().await;
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn moved_directory_completes_an_erasure_once_the_move_is_confirmed() {
     let site = Site::new();
     let node = start(&site, "data", &config("file:///tier")).await;
@@ -413,40 +390,6 @@ async fn replaced_objects_are_kept_for_a_snapshot_of_the_volume() {
         assert_eq!((files(&site), status(&node).problems), (expected, Vec::new()));
         node.shutdown().await;
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn erasure_waits_for_the_logs_that_nobody_owns() {
-    let site = Site::new();
-    let lost = start(&site, "lost", &config("file:///tier")).await;
-    fill(&lost, 30).await;
-    let log = status(&lost).prefix;
-    let node = start(&site, "restored", &config("file:///tier")).await;
-    fill(&node, 30).await;
-    // Another deployment that is running answers for its own objects.
-    let waited = || node.journal().purger().unwrap().waited();
-    tokio::time::sleep(2 * GRACE).await;
-    erase(&node, "6").await.unwrap();
-    assert!(waited() >= Duration::from_secs(4), "watching its claim is no work");
-    assert_eq!(clean(&site, &node, false).await, Unowned::default());
-    check(&lost, 30).await;
-    lost.shutdown().await;
-
-    let error = erase(&node, "7").await.unwrap_err().to_string();
-    assert!(error.contains(&log) && status(&node).problems.concat().contains(&log), "{error}");
-    let id = EntityId::new("kept", "7").unwrap();
-    let is_complete = async || node.erasure_status(&id).await.unwrap().unwrap().completed.is_some();
-    let unowned = clean(&site, &node, true).await;
-    assert_eq!(unowned.logs, [(log.clone(), site.count(&format!("{log}/files")))].into());
-    tokio::time::sleep(Duration::from_secs(120)).await;
-    assert!(stores(&site, &text(0, 7)[100..140]) && !is_complete().await);
-
-    assert_eq!(clean(&site, &node, false).await, unowned);
-    eventually(is_complete).await;
-    assert!(site.count(&log) == 0 && !stores(&site, &text(0, 7)[100..140]));
-    assert_eq!(status(&node).problems, Vec::<String>::new());
-    assert_eq!(note::<KEPT>(&node, "8", "").await.len(), 30);
-    node.shutdown().await;
 }
 
 #[tokio::test]
@@ -529,4 +472,68 @@ async fn fixture_opens() {
     assert_eq!(events.len(), 40);
     let in_order = log.shard(log.shard_map().of(&id)).flat_map(Result::unwrap);
     assert!(in_order.filter(|it| it.entity == id).eq(events));
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn copy_leaves_the_objects_of_a_stopped_original() {
+        for url in ["", "file:///tier"] {
+            let site = Site::new();
+            let node = start(&site, "data", &config("file:///tier")).await;
+            fill(&node, 30).await;
+            node.shutdown().await;
+            copy_dir(&site.path("data"), &site.path("copy"));
+            // The second start finds a record that the copy has written itself.
+            for key in ["7", "8"] {
+                let copy = start(&site, "copy", &config(url)).await;
+                tokio::time::sleep(GRACE).await;
+                let error = erase(&copy, key).await.unwrap_err().to_string();
+                assert!(error.contains("after a copy") && error.contains("tier clean"), "{error}");
+                tokio::time::sleep(10 * GRACE).await;
+                copy.shutdown().await;
+            }
+            let node = start(&site, "data", &config("file:///tier")).await;
+            check(&node, 30).await;
+            node.shutdown().await;
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn erasure_waits_for_the_logs_that_nobody_owns() {
+        let site = Site::new();
+        let lost = start(&site, "lost", &config("file:///tier")).await;
+        fill(&lost, 30).await;
+        let log = status(&lost).prefix;
+        let node = start(&site, "restored", &config("file:///tier")).await;
+        fill(&node, 30).await;
+        // Another deployment that is running answers for its own objects.
+        let waited = || node.journal().purger().unwrap().waited();
+        tokio::time::sleep(2 * GRACE).await;
+        erase(&node, "6").await.unwrap();
+        assert!(waited() >= Duration::from_secs(4), "watching its claim is no work");
+        assert_eq!(clean(&site, &node, false).await, Unowned::default());
+        check(&lost, 30).await;
+        lost.shutdown().await;
+
+        let error = erase(&node, "7").await.unwrap_err().to_string();
+        assert!(error.contains(&log) && status(&node).problems.concat().contains(&log), "{error}");
+        let id = EntityId::new("kept", "7").unwrap();
+        let is_complete =
+            async || node.erasure_status(&id).await.unwrap().unwrap().completed.is_some();
+        let unowned = clean(&site, &node, true).await;
+        assert_eq!(unowned.logs, [(log.clone(), site.count(&format!("{log}/files")))].into());
+        tokio::time::sleep(Duration::from_secs(120)).await;
+        assert!(stores(&site, &text(0, 7)[100..140]) && !is_complete().await);
+
+        assert_eq!(clean(&site, &node, false).await, unowned);
+        eventually(is_complete).await;
+        assert!(site.count(&log) == 0 && !stores(&site, &text(0, 7)[100..140]));
+        assert_eq!(status(&node).problems, Vec::<String>::new());
+        assert_eq!(note::<KEPT>(&node, "8", "").await.len(), 30);
+        node.shutdown().await;
+    }
 }

@@ -6,46 +6,6 @@ use duractor_journal::NodeId;
 use super::*;
 use crate::prelude::*;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn erasure_waits_for_a_node_that_is_down() {
-    let settings = [SETTINGS, &[("erasure.deadline_ms", "1000")]].concat();
-    let mut nodes = cluster(3, &settings, |node| node.register(People)).await;
-    plant(&nodes[0].node).await;
-    let stale = async |served: &Served| {
-        served.node.entity::<People>(KEY).unwrap().ask(Count {}).stale().await.map(|it| it.reply)
-    };
-    for served in &nodes {
-        until(async || stale(served).await.is_ok_and(|count| count == 9)).await;
-    }
-    let down = nodes.pop().unwrap();
-    let config = down.node.cluster().unwrap().config().clone();
-    down.node.shutdown().await;
-
-    assert_eq!(nodes[1].post(&format!("{ROUTE}/erase"), json!({})).await.status, 200);
-    for served in &nodes {
-        until(async || matches!(stale(served).await, Err(AskError::Erased { .. }))).await;
-    }
-    let waits = |it: &Value| {
-        let pending = it["pending_nodes"].as_array().unwrap();
-        it["overdue"] == true && pending.len() == 1 && pending[0]["node"] == 3
-    };
-    nodes[0].until(&format!("{ROUTE}/erasure"), waits).await;
-    nodes[0].until("/api/v1/cluster/status", |it| it.to_string().contains("overdue: 1")).await;
-    assert_eq!(nodes[1].get("/api/v1/erasures").await["erasures"][0]["stage"], "purging");
-    assert!(nodes.iter().all(|served| traces(served.dir.path()).is_empty()));
-    assert!(!traces(down.dir.path()).is_empty());
-
-    // The others have purged their Raft entries, so the node catches up from a checkpoint.
-    let builder = Node::clustered(config.clone()).register(People);
-    nodes.push(Served::start(down.dir, config, builder).await);
-    nodes[2].until(&format!("{ROUTE}/erasure"), |it| it["stage"] == "complete").await;
-    for served in &nodes {
-        assert_eq!(traces(served.dir.path()), [] as [PathBuf; 0]);
-        check(&served.node).await;
-    }
-    shut_down(nodes).await;
-}
-
 mod slow {
     use super::*;
 
@@ -74,6 +34,54 @@ mod slow {
         move_to(0).await;
         check(&nodes[0].node).await;
         assert_eq!(traces(nodes[0].dir.path()), [] as [PathBuf; 0]);
+        shut_down(nodes).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn erasure_waits_for_a_node_that_is_down() {
+        let settings = [SETTINGS, &[("erasure.deadline_ms", "1000")]].concat();
+        let mut nodes = cluster(3, &settings, |node| node.register(People)).await;
+        plant(&nodes[0].node).await;
+        let stale = async |served: &Served| {
+            served
+                .node
+                .entity::<People>(KEY)
+                .unwrap()
+                .ask(Count {})
+                .stale()
+                .await
+                .map(|it| it.reply)
+        };
+        for served in &nodes {
+            until(async || stale(served).await.is_ok_and(|count| count == 9)).await;
+        }
+        let down = nodes.pop().unwrap();
+        let config = down.node.cluster().unwrap().config().clone();
+        down.node.shutdown().await;
+
+        assert_eq!(nodes[1].post(&format!("{ROUTE}/erase"), json!({})).await.status, 200);
+        for served in &nodes {
+            until(async || matches!(stale(served).await, Err(AskError::Erased { .. }))).await;
+        }
+        let waits = |it: &Value| {
+            let pending = it["pending_nodes"].as_array().unwrap();
+            it["overdue"] == true && pending.len() == 1 && pending[0]["node"] == 3
+        };
+        nodes[0].until(&format!("{ROUTE}/erasure"), waits).await;
+        nodes[0].until("/api/v1/cluster/status", |it| it.to_string().contains("overdue: 1")).await;
+        assert_eq!(nodes[1].get("/api/v1/erasures").await["erasures"][0]["stage"], "purging");
+        assert!(nodes.iter().all(|served| traces(served.dir.path()).is_empty()));
+        assert!(!traces(down.dir.path()).is_empty());
+
+        // The others have purged their Raft entries, so the node catches up from a checkpoint.
+        let builder = Node::clustered(config.clone()).register(People);
+        nodes.push(Served::start(down.dir, config, builder).await);
+        nodes[2].until(&format!("{ROUTE}/erasure"), |it| it["stage"] == "complete").await;
+        for served in &nodes {
+            assert_eq!(traces(served.dir.path()), [] as [PathBuf; 0]);
+            check(&served.node).await;
+        }
         shut_down(nodes).await;
     }
 }

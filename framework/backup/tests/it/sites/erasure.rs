@@ -217,58 +217,6 @@ async fn an_erasure_reaches_the_coordinators_of_a_fenced_site() {
     stop([a, b]).await;
 }
 
-/// A failed attempt of an earlier owner can leave a snapshot that the present owner lacks.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_fenced_cluster_purges_the_snapshots_of_an_earlier_attempt() {
-    let (net, disks) = (Arc::<Network>::default(), Disks::new());
-    let addresses: Vec<_> = free_addresses(3).unwrap().iter().map(ToString::to_string).collect();
-    let start = async |at: usize| {
-        let config = Loader::new()
-            .set("node.number", (at + 1).to_string())
-            .set("node.data_dir", disks.path(format!("a/{at}")).display().to_string())
-            .set("net.listen", &addresses[at])
-            .set("net.insecure", "true")
-            .set("discovery.seeds", addresses.join(","))
-            .set("cluster.bootstrap_expect", "3")
-            .set("cluster.shards", "3")
-            .set("erasure.interval_ms", "10");
-        let builder = Node::clustered(config.load().unwrap()).register(Notes::<KEPT>);
-        let builder = builder.register(Notes::<DELETING>).register(Notes::<PRIVATE>);
-        let (node, _) = net.start_with(builder, one_of_two("a", ""), None).await;
-        eventually(async || node.readiness().is_ok()).await;
-        node
-    };
-    let nodes: [Node; 3] = tokio::join!(start(0), start(1), start(2)).into();
-    let (b, site) = net.start_with(builder(&disks, "b"), one_of_two("b", "a"), None).await;
-    transact(&nodes[0], SECRET, Some("first")).await;
-    caught_up(&site).await;
-    net.set_down(true);
-    promote(&site).await;
-    net.set_down(false);
-
-    let mut left = 0;
-    for node in &nodes {
-        has_role(node, SiteRole::Fenced).await;
-        let journal = node.journal();
-        let mut owners = journal.ownerships().take(3);
-        while let Some((shard, owner)) = owners.next().await {
-            let mut entities = journal.entities(shard, None, 100).await.unwrap();
-            let is_other = matches!(owner, Ownership::Other { .. });
-            entities.retain(|it| is_other && it.kind() == "duractor.transaction");
-            for entity in entities {
-                let (seq, timestamp, state) = (Seq(9), Timestamp(1), SECRET.into());
-                let snapshot = Snapshot { entity, seq, timestamp, schema_version: 1, state };
-                node.snapshots().save(vec![snapshot], Retention::newest(1)).await.unwrap();
-                left += 1;
-            }
-        }
-    }
-    assert!(left > 0);
-    erase(&b, SECRET).await;
-    assert!(!contains(&disks.path("a"), SECRET));
-    tokio::join!(stop(nodes), stop([b]));
-}
-
 /// A first copy has the events of an entity before the snapshot that they follow.
 #[tokio::test(start_paused = true)]
 async fn an_erasure_reaches_a_standby_that_was_fenced_during_its_first_copy() {
@@ -395,4 +343,62 @@ async fn a_standby_without_a_key_refuses_encrypted_data() {
     let (c, site) = net.start(encrypted.builder("c"), "c", "b").await;
     caught_up(&site).await;
     stop([a, b, c]).await;
+}
+
+mod slow {
+    use super::*;
+
+    /// A failed attempt of an earlier owner can leave a snapshot that the present owner lacks.
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow; .ci/full runs it"]
+    async fn a_fenced_cluster_purges_the_snapshots_of_an_earlier_attempt() {
+        let (net, disks) = (Arc::<Network>::default(), Disks::new());
+        let addresses: Vec<_> =
+            free_addresses(3).unwrap().iter().map(ToString::to_string).collect();
+        let start = async |at: usize| {
+            let config = Loader::new()
+                .set("node.number", (at + 1).to_string())
+                .set("node.data_dir", disks.path(format!("a/{at}")).display().to_string())
+                .set("net.listen", &addresses[at])
+                .set("net.insecure", "true")
+                .set("discovery.seeds", addresses.join(","))
+                .set("cluster.bootstrap_expect", "3")
+                .set("cluster.shards", "3")
+                .set("erasure.interval_ms", "10");
+            let builder = Node::clustered(config.load().unwrap()).register(Notes::<KEPT>);
+            let builder = builder.register(Notes::<DELETING>).register(Notes::<PRIVATE>);
+            let (node, _) = net.start_with(builder, one_of_two("a", ""), None).await;
+            eventually(async || node.readiness().is_ok()).await;
+            node
+        };
+        let nodes: [Node; 3] = tokio::join!(start(0), start(1), start(2)).into();
+        let (b, site) = net.start_with(builder(&disks, "b"), one_of_two("b", "a"), None).await;
+        transact(&nodes[0], SECRET, Some("first")).await;
+        caught_up(&site).await;
+        net.set_down(true);
+        promote(&site).await;
+        net.set_down(false);
+
+        let mut left = 0;
+        for node in &nodes {
+            has_role(node, SiteRole::Fenced).await;
+            let journal = node.journal();
+            let mut owners = journal.ownerships().take(3);
+            while let Some((shard, owner)) = owners.next().await {
+                let mut entities = journal.entities(shard, None, 100).await.unwrap();
+                let is_other = matches!(owner, Ownership::Other { .. });
+                entities.retain(|it| is_other && it.kind() == "duractor.transaction");
+                for entity in entities {
+                    let (seq, timestamp, state) = (Seq(9), Timestamp(1), SECRET.into());
+                    let snapshot = Snapshot { entity, seq, timestamp, schema_version: 1, state };
+                    node.snapshots().save(vec![snapshot], Retention::newest(1)).await.unwrap();
+                    left += 1;
+                }
+            }
+        }
+        assert!(left > 0);
+        erase(&b, SECRET).await;
+        assert!(!contains(&disks.path("a"), SECRET));
+        tokio::join!(stop(nodes), stop([b]));
+    }
 }
