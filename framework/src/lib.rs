@@ -63,11 +63,12 @@
 //!
 //! # Where to look
 //!
-//! The [`prelude`] has all that the example above uses. Everything else is in a module.
+//! The [`prelude`] has all that the example above uses. The last column names the module that has
+//! the related types.
 //!
 //! ## Entities
 //!
-//! | To | Start with | Module |
+//! | To | Start with | More in |
 //! |---|---|---|
 //! | define an entity | [`EventSourced`], [`Handle`], [`Effect`] | [`entities`] |
 //! | store only an entity's latest state | [`DurableState`] | [`entities`] |
@@ -83,7 +84,7 @@
 //!
 //! ## Services
 //!
-//! | To | Start with | Module |
+//! | To | Start with | More in |
 //! |---|---|---|
 //! | call an outside system | [`NodeBuilder::activity`] | [`activity`] |
 //! | write a long process as an async function | [`NodeBuilder::workflow`] | [`workflow`] |
@@ -98,7 +99,7 @@
 //!
 //! ## Operations
 //!
-//! | To | Start with | Module |
+//! | To | Start with | More in |
 //! |---|---|---|
 //! | configure and start a node | [`Node::builder`], [`Node::clustered`], [`EntitySettings`] | [`config`] |
 //! | add, drain and remove nodes | [`Node::cluster`] | [`cluster`] |
