@@ -161,10 +161,13 @@ pub mod testing;
 
 // The root documents only what nearly every application uses. Add other items to a module.
 pub use codec::{command::Command, event::Event};
+#[doc = include_str!("entity/attribute.md")]
+pub use duractor_derive::entity;
 pub use duractor_derive::{Command, Event, Payload};
 #[doc(inline)]
 pub use duractor_journal::{CommitStatus, EntityId, RequestId, Seq, Timestamp, encryption};
 pub use entity::{
+    caller::CommandError,
     context::Context,
     durable_state::DurableState,
     effect::{Effect, Handle, Persist},
@@ -200,8 +203,11 @@ pub mod coordination {
 
 /// The less common types for defining entities and sending commands to them.
 pub mod entities {
+    #[doc(inline)]
+    pub use crate::__commands as commands;
     pub use crate::{
         entity::{
+            caller::{Recipient, TryAsk},
             context::SideEffectContext,
             delivery_outcome::{DeliveryError, Outcome},
             durable_state::{Replace, Replaced},
@@ -294,6 +300,8 @@ pub mod transaction {
 
 /// The types and traits needed to define an entity.
 pub mod prelude {
+    pub use duractor_derive::entity;
+
     pub use crate::{
         AskError, Command, Context, Effect, EntityRef, EntitySettings, Event, EventSourced, Handle,
         Node, NodeBuilder, Persist,
@@ -314,6 +322,7 @@ pub mod __private {
         shape::layout::{Field, Fields, Layout, Style},
         unknown,
     };
+    pub use crate::entity::command_set::Chain;
     pub use bytes::Bytes;
     pub use std::{
         convert::From,

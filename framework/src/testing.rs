@@ -169,7 +169,8 @@ pub fn snapshot_image<S: Serialize>(state: &S) -> Result<Bytes, CodecError> {
 pub struct Decided<E: EventSourced> {
     /// The events to persist.
     pub events: Vec<E::Event>,
-    /// The reply as the journal stores it, or `None` if the command is stashed.
+    /// The reply as the journal stores it, or `None` if the command is stashed. It is empty if the
+    /// command waits for a call or a lookup, whose result only a node can provide.
     pub reply: Option<Bytes>,
     /// Whether the effect changes deliveries or reminders or deletes the entity, which is written
     /// as framework events.
@@ -205,8 +206,11 @@ pub fn decide<E: Handle<C>, C: Command>(
             events.iter().for_each(|event| E::apply(&mut after, event));
             reply(&after)
         }
-        ReplySource::Stashed(_) => {
+        ReplySource::Stashed(_) if effect.lookup.is_none() => {
             return Ok(Decided { events, reply: None, follow_ups, writes });
+        }
+        ReplySource::Stashed(_) | ReplySource::Elsewhere => {
+            return Ok(Decided { events, reply: Some(Bytes::new()), follow_ups, writes });
         }
     };
     let reply = Some(encode_reply::<C>(&reply)?);

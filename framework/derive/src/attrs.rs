@@ -13,6 +13,7 @@ pub(crate) enum Place {
     EventVariant,
     EventStruct,
     CommandStruct,
+    Method,
     PayloadStruct,
     Field,
     PayloadField,
@@ -27,6 +28,9 @@ impl Place {
             Place::CommandStruct => {
                 &["reply", "reply_version", "reply_upcast", "name", "version", "upcast", "oldest"]
             }
+            Place::Method => {
+                &["name", "version", "upcast", "oldest", "reply_version", "reply_upcast", "type"]
+            }
             Place::PayloadStruct => &[],
             Place::Field => &["rename", "since", "default"],
             Place::PayloadField => &["rename"],
@@ -39,6 +43,7 @@ impl Place {
             Place::EventVariant => "a variant",
             Place::EventStruct => "an event struct",
             Place::CommandStruct => "a command",
+            Place::Method => "a method",
             Place::PayloadStruct => "the payload of an old version",
             Place::Field => "a field",
             Place::PayloadField => "a field of an old version",
@@ -52,6 +57,7 @@ impl Place {
                 "put it on each variant: every variant has its own name and version".into()
             }
             (Place::EventVariant, "retired") => "put it on the enum".into(),
+            (Place::Method, "reply") => "remove it, because the method returns the reply".into(),
             (Place::Field | Place::PayloadField, "name") => {
                 "to keep a field's stored name, write `rename = \"...\"`".into()
             }
@@ -99,6 +105,8 @@ pub(crate) struct Attrs {
     pub(crate) reply: Option<Type>,
     pub(crate) reply_version: Option<LitInt>,
     pub(crate) reply_upcast: Option<Vec<Old>>,
+    /// The name of the struct for a method's command.
+    pub(crate) ty: Option<syn::Ident>,
 }
 
 impl Attrs {
@@ -128,6 +136,7 @@ impl Attrs {
             "oldest" => once(&mut self.oldest, meta, |meta| number(meta.value()?)),
             "reply" => once(&mut self.reply, meta, |meta| meta.value()?.parse()),
             "reply_version" => once(&mut self.reply_version, meta, |meta| number(meta.value()?)),
+            "type" => once(&mut self.ty, meta, |meta| meta.value()?.parse()),
             "upcast" => once(&mut self.upcast, meta, parse_upcasts),
             "reply_upcast" => once(&mut self.reply_upcast, meta, parse_upcasts),
             _ => {

@@ -2,7 +2,7 @@
 
 use proc_macro2::{Span, TokenStream};
 use quote::{quote, quote_spanned};
-use syn::{Data, DeriveInput, Error, Result, Type, spanned::Spanned};
+use syn::{Data, DeriveInput, Error, Ident, Result, Type, spanned::Spanned};
 
 use crate::{
     attrs::{Attrs, Old, Place, reject_generics},
@@ -25,22 +25,28 @@ pub(crate) fn derive(input: &DeriveInput) -> Result<TokenStream> {
             return Err(Error::new(data.union_token.span(), "a command must be a struct"));
         }
     };
-    let mut attrs = Attrs::parse(&input.attrs, PATHS, Place::CommandStruct)?;
-    let fields = Fields::parse(&data.fields, PATHS, Place::Field)?;
-    let history = History::of(&input.ident, &mut attrs, &fields.since())?;
+    implement(&input.ident, Attrs::parse(&input.attrs, PATHS, Place::CommandStruct)?, &data.fields)
+}
+
+/// Implements `Command` for the struct with this name, these attributes and these fields.
+pub(crate) fn implement(
+    ident: &Ident,
+    mut attrs: Attrs,
+    fields: &syn::Fields,
+) -> Result<TokenStream> {
+    let fields = Fields::parse(fields, PATHS, Place::Field)?;
+    let history = History::of(ident, &mut attrs, &fields.since())?;
     let reply_version = reply_version(&attrs, history.newest)?;
     let Some(reply) = attrs.reply else {
         let text = format!(
-            "command `{0}` has no reply type; add `#[command(reply = Type)]`, or \
-             `#[command(reply = ())]` if an acknowledgement is enough",
-            input.ident
+            "command `{ident}` has no reply type; add `#[command(reply = Type)]`, or \
+             `#[command(reply = ())]` if an acknowledgement is enough"
         );
-        return Err(Error::new(input.ident.span(), text));
+        return Err(Error::new(ident.span(), text));
     };
     let reply_upcasts = attrs.reply_upcast.map(|old| reply_upcasts(old, &reply, reply_version));
     let reply_upcasts = reply_upcasts.transpose()?;
 
-    let ident = &input.ident;
     let constructor = quote!(Self);
     let History { name, newest, .. } = &history;
     let pattern = fields.pattern(&constructor);

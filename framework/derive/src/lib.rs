@@ -1,4 +1,4 @@
-//! Derive macros for Duractor that give events and commands stable names and versions.
+//! Duractor's macros, which define entities and give events and commands stable names and versions.
 //!
 //! Use them through the `duractor` crate, where the traits of the same names document the
 //! attributes. The generated code refers to `::duractor`.
@@ -11,9 +11,11 @@
 //! | `history` | a name and all its versions, checked for gaps |
 //! | `fields` | the stable field order, and the code that encodes and decodes fields |
 //! | `event`, `command`, `payload` | one derive macro each |
+//! | `entity` | the attribute that defines an entity and its commands |
 
 mod attrs;
 mod command;
+mod entity;
 mod event;
 mod fields;
 mod history;
@@ -22,6 +24,13 @@ mod payload;
 
 use proc_macro::TokenStream;
 use syn::{DeriveInput, parse_macro_input};
+
+/// Defines an entity with one `impl` block, in which each command is a method.
+#[proc_macro_attribute]
+pub fn entity(arguments: TokenStream, item: TokenStream) -> TokenStream {
+    let expanded = entity::expand(arguments.into(), item.into());
+    expanded.unwrap_or_else(syn::Error::into_compile_error).into()
+}
 
 /// Derives `duractor::Event` for an enum (one event per variant) or a struct (a single event).
 #[proc_macro_derive(Event, attributes(event))]

@@ -1,6 +1,6 @@
-//! The command through which the result of an activity returns to its entity.
+//! The commands through which the result of an activity returns to its entity.
 
-use std::fmt;
+use std::{fmt, marker::PhantomData};
 
 use bytes::Bytes;
 use duractor_journal::record::MAX_NAME_BYTES;
@@ -16,20 +16,36 @@ use crate::{
 };
 
 /// The end of the name of every [`Finished`] command.
-pub(crate) const SUFFIX: &str = "#finished";
+const SUFFIX: &str = "#finished";
+/// The text between the names of the activity and the command in that of a [`Resumed`].
+const INFIX: &str = "#resumes#";
 /// The length to which the description of a lost reply is shortened. It may quote the reply.
 const MAX_CAUSE_CHARS: usize = 500;
 
 /// The command that returns the result of a [call](crate::Effect::call) to the entity that made it.
 /// The entity handles it exactly once per call.
 ///
-/// List `Finished<A>` in the entity's `Commands`, and implement `Handle` for it.
+/// Handle it in a `#[handle]` method of the [entity](macro@crate::entity).
 #[non_exhaustive]
 pub struct Finished<A: Command> {
     /// The input of the call.
     pub input: A,
     /// The activity's reply, or the reason why there is none.
     pub result: Result<A::Reply, ActivityFailure>,
+}
+
+/// The command that continues the command `C`, which has [waited](crate::Effect::wait_for) for a
+/// call to the activity `A`. The entity handles it exactly once per call, and its reply is the reply
+/// to `C`.
+///
+/// Handle it in a `#[handle]` method of the [entity](macro@crate::entity). Its context has the
+/// metadata of `C`, but not the request id.
+pub struct Resumed<C, A: Command> {
+    /// The input of the call.
+    pub input: A,
+    /// The activity's reply, or the reason why there is none.
+    pub result: Result<A::Reply, ActivityFailure>,
+    command: PhantomData<fn() -> C>,
 }
 
 /// The reason why a call ended without a reply.
@@ -66,23 +82,64 @@ impl ActivityFailure {
 /// An encoded reply, or the reason why there is none.
 pub(crate) type RawResult = Result<Bytes, ActivityFailure>;
 
-/// Builds the [`Finished`] command for a call.
-pub(crate) fn finished(input: &Call, result: &RawResult) -> Result<Call, CodecError> {
-    let command = format!("{}{SUFFIX}", input.command);
+/// Returns the name of the command for an activity's result, given the command that waits for it.
+pub(crate) fn result_name(activity: &str, waiter: Option<&str>) -> String {
+    waiter.map_or_else(|| format!("{activity}{SUFFIX}"), |it| format!("{activity}{INFIX}{it}"))
+}
+
+/// Returns the activity whose result a command with this name carries, if any.
+pub(crate) fn activity_of(command: &str) -> Option<&str> {
+    command.strip_suffix(SUFFIX).or_else(|| Some(command.split_once(INFIX)?.0))
+}
+
+/// Builds the [`Finished`] command for a call, or the [`Resumed`] if a command waits for it.
+pub(crate) fn finished(
+    input: &Call,
+    result: &RawResult,
+    waiter: Option<&str>,
+) -> Result<Call, CodecError> {
+    let command = result_name(&input.command, waiter);
     match postcard::to_stdvec(&(input.version, &input.payload, result)) {
         Ok(payload) => Ok(Call { command, version: 1, payload: payload.into() }),
         Err(error) => Err(CodecError::Encode { name: command, reason: error.to_string() }),
     }
 }
 
-impl<A: Command> Finished<A> {
-    const PADDED_NAME: &'static [u8; MAX_NAME_BYTES + SUFFIX.len()] = &{
-        let mut padded = [0; MAX_NAME_BYTES + SUFFIX.len()];
-        let (name, rest) = padded.split_at_mut(A::NAME.len());
-        name.copy_from_slice(A::NAME.as_bytes());
-        rest.split_at_mut(SUFFIX.len()).0.copy_from_slice(SUFFIX.as_bytes());
-        padded
+fn encode<A: Command>(
+    input: &A,
+    result: &Result<A::Reply, ActivityFailure>,
+) -> Result<Bytes, CodecError> {
+    let result = match result {
+        Ok(reply) => Ok(encode_reply::<A>(reply)?),
+        Err(failure) => Err(failure.clone()),
     };
+    Ok(finished(&Call::of(input)?, &result, None)?.payload)
+}
+
+/// A name that is composed at compile time: its padded bytes, and its length.
+struct Name([u8; 2 * MAX_NAME_BYTES + INFIX.len()], usize);
+
+impl Name {
+    const fn of(mut parts: &[&str]) -> Self {
+        let mut name = Self([0; _], 0);
+        while let [part, rest @ ..] = parts {
+            let free = name.0.split_at_mut(name.1).1;
+            free.split_at_mut(part.len()).0.copy_from_slice(part.as_bytes());
+            (name.1, parts) = (name.1 + part.len(), rest);
+        }
+        name
+    }
+
+    const fn as_str(&self) -> &str {
+        match str::from_utf8(self.0.split_at(self.1).0) {
+            Ok(name) => name,
+            Err(_) => SUFFIX,
+        }
+    }
+}
+
+impl<A: Command> Finished<A> {
+    const COMPOSED_NAME: &'static Name = &Name::of(&[A::NAME, SUFFIX]);
 
     /// Creates the command, to test its handler.
     pub fn new(input: A, result: Result<A::Reply, ActivityFailure>) -> Self {
@@ -92,19 +149,11 @@ impl<A: Command> Finished<A> {
 
 impl<A: Command> Command for Finished<A> {
     type Reply = ();
-    const NAME: &'static str =
-        match str::from_utf8(Self::PADDED_NAME.split_at(A::NAME.len() + SUFFIX.len()).0) {
-            Ok(name) => name,
-            Err(_) => SUFFIX,
-        };
+    const NAME: &'static str = Self::COMPOSED_NAME.as_str();
     const VERSION: u16 = 1;
 
     fn encode(&self) -> Result<Bytes, CodecError> {
-        let result = match &self.result {
-            Ok(reply) => Ok(encode_reply::<A>(reply)?),
-            Err(failure) => Err(failure.clone()),
-        };
-        Ok(finished(&Call::of(&self.input)?, &result)?.payload)
+        encode(&self.input, &self.result)
     }
 
     fn decode(version: u16, payload: &[u8]) -> Result<Self, CodecError> {
@@ -134,5 +183,29 @@ impl<A: Command<Reply: fmt::Debug> + fmt::Debug> fmt::Debug for Finished<A> {
             .field("input", &self.input)
             .field("result", &self.result)
             .finish()
+    }
+}
+
+impl<C: Command, A: Command> Resumed<C, A> {
+    const COMPOSED_NAME: &'static Name = &Name::of(&[A::NAME, INFIX, C::NAME]);
+}
+
+impl<C: Command, A: Command> Command for Resumed<C, A> {
+    type Reply = C::Reply;
+    const NAME: &'static str = Self::COMPOSED_NAME.as_str();
+    const VERSION: u16 = C::VERSION;
+    const REPLY_VERSION: u16 = C::REPLY_VERSION;
+
+    fn encode(&self) -> Result<Bytes, CodecError> {
+        encode(&self.input, &self.result)
+    }
+
+    fn decode(version: u16, payload: &[u8]) -> Result<Self, CodecError> {
+        let Finished { input, result } = Finished::decode(version, payload)?;
+        Ok(Self { input, result, command: PhantomData })
+    }
+
+    fn layouts() -> Vec<Layout> {
+        A::layouts()
     }
 }

@@ -2,6 +2,7 @@
 
 use std::{
     any::{Any, TypeId},
+    marker::PhantomData,
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
@@ -112,6 +113,44 @@ macro_rules! command_sets_up_to {
 }
 
 command_sets_up_to!(A B C D F G H I J K L M N O P Q R S T U V W X Y);
+
+/// The commands of two sets.
+pub struct Chain<A, B>(PhantomData<(A, B)>);
+
+impl<E, A: CommandSet<E>, B: CommandSet<E>> CommandSet<E> for Chain<A, B> {
+    fn contains(command: TypeId) -> bool {
+        A::contains(command) || B::contains(command)
+    }
+
+    fn schemas() -> Vec<Schema> {
+        [A::schemas(), B::schemas()].concat()
+    }
+
+    fn layouts() -> Vec<CommandLayout> {
+        [A::layouts(), B::layouts()].concat()
+    }
+
+    fn door(name: &str) -> Option<Box<dyn Any>> {
+        A::door(name).or_else(|| B::door(name))
+    }
+}
+
+/// Lists any number of commands, where a tuple has room for 24: `type Commands = commands![Add,
+/// Get];`.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! __commands {
+    (
+        $a:ty, $b:ty, $c:ty, $d:ty, $e:ty, $f:ty, $g:ty, $h:ty,
+        $i:ty, $j:ty, $k:ty, $l:ty, $m:ty, $n:ty, $o:ty, $p:ty, $($rest:ty),+ $(,)?
+    ) => {
+        $crate::__private::Chain<
+            ($a, $b, $c, $d, $e, $f, $g, $h, $i, $j, $k, $l, $m, $n, $o, $p),
+            $crate::entities::commands![$($rest),+],
+        >
+    };
+    ($($command:ty),+ $(,)?) => { ($($command,)+) };
+}
 
 /// Rejects a command that is not in the kind's `Commands`.
 pub(crate) fn check_known<E: Handle<C>, C: Command>() -> Result<(), AskError> {

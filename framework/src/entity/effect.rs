@@ -69,6 +69,8 @@ pub(crate) enum ReplySource<E: EventSourced, R> {
     From(Box<ReplyOn<E::State, R>>),
     /// Deferred: the command is stashed and will be handled again.
     Stashed(Box<dyn Redo<E, R>>),
+    /// The state machine provides it: the command waits for a call, or is rejected.
+    Elsewhere,
 }
 
 /// A stashed command, type-erased except for its reply type.
@@ -79,6 +81,42 @@ pub(crate) trait Redo<E: EventSourced, R>: Send {
 impl<E: Handle<C>, C: Command> Redo<E, C::Reply> for C {
     fn redo(self: Box<Self>, entity: &E, state: &E::State, cx: &Context) -> Effect<E, C::Reply> {
         entity.handle(state, *self, cx)
+    }
+}
+
+/// A function that continues a stashed command.
+pub(crate) struct Continuation<F>(pub(crate) F);
+
+impl<E: EventSourced, R, F> Redo<E, R> for Continuation<F>
+where
+    F: FnOnce(&E, &E::State, &Context) -> Effect<E, R> + Send,
+{
+    fn redo(self: Box<Self>, entity: &E, state: &E::State, cx: &Context) -> Effect<E, R> {
+        self.0(entity, state, cx)
+    }
+}
+
+impl<E: EventSourced, T: 'static, X: 'static> Effect<E, Result<T, X>> {
+    /// Converts a decision that uses `?` into an effect. An error becomes the reply, and
+    /// [vetoes](Self::veto) the enclosing transaction, if there is one.
+    ///
+    /// The attribute [`entity`](macro@crate::entity) does this for a method that returns a `Result`.
+    pub fn from_result(decided: Result<Effect<E, T>, X>) -> Self {
+        let Effect { effect, reply } = match decided {
+            Ok(effect) => effect,
+            Err(error) => return Self::veto(Err(error)),
+        };
+        let reply = match reply {
+            ReplySource::Ready(reply) => ReplySource::Ready(Ok(reply)),
+            ReplySource::From(reply) => ReplySource::From(Box::new(|state| Ok(reply(state)))),
+            ReplySource::Stashed(command) => ReplySource::Stashed(Box::new(Continuation(
+                |entity: &E, state: &E::State, cx: &Context| {
+                    Self::from_result(Ok(command.redo(entity, state, cx)))
+                },
+            ))),
+            ReplySource::Elsewhere => ReplySource::Elsewhere,
+        };
+        Self { effect, reply }
     }
 }
 

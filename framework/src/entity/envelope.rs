@@ -210,6 +210,10 @@ impl<E: Handle<C>, C: Command> Envelope for Delivery<E, C> {
         &self.caller.options
     }
 
+    fn has_handler(&self) -> bool {
+        true
+    }
+
     fn handle(
         &mut self,
         entity: &dyn DynEntity,

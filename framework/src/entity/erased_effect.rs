@@ -25,7 +25,7 @@ use crate::{
         error::AskError,
         metadata::Metadata,
         rejection::Rejection,
-        system_state::{AssignedNumbers, Origin, SystemRequest, SystemState},
+        system_state::{AssignedNumbers, Origin, SystemRequest, SystemState, activities::Waiter},
         txn::{ReadySender, TxId},
     },
 };
@@ -155,6 +155,16 @@ pub(crate) trait Envelope: Send {
         options.origin.is_some() || options.timer || self.is_wake()
     }
 
+    /// Returns whether it runs one of the entity's handlers.
+    fn has_handler(&self) -> bool {
+        false
+    }
+
+    /// Returns whether it has made a call, and waits for the reply that follows from the result.
+    fn is_waiting(&self) -> bool {
+        false
+    }
+
     /// Inspects the entity's system state before the command is handled.
     fn inspect(&mut self, _: &SystemState) {}
 
@@ -250,6 +260,8 @@ pub(crate) struct ErasedEffect {
     pub(crate) veto: bool,
     /// Whether to stash the command, which is back in the envelope.
     pub(crate) stash: bool,
+    /// The async step after which the stashed command continues.
+    pub(crate) lookup: Option<Lookup>,
     /// Whether to handle the stashed commands next.
     pub(crate) unstash: bool,
     /// Limits `unstash` to the commands with these ranks, or gives a stashed command the first of
@@ -265,12 +277,33 @@ pub(crate) struct ErasedEffect {
 impl ErasedEffect {
     /// Returns whether the handler requested no actions.
     pub(crate) fn changes_nothing(&self) -> bool {
-        let Self { events, requests, veto: _, stash, unstash, ranks: _, passivate, delete, after } =
-            self;
+        let Self {
+            events,
+            requests,
+            veto: _,
+            stash,
+            lookup: _,
+            unstash,
+            ranks: _,
+            passivate,
+            delete,
+            after,
+        } = self;
         let asked = *stash || *unstash || *passivate || *delete;
         events.is_empty() && requests.is_empty() && !asked && after.is_empty()
     }
+
+    /// Returns the record of the command, if it waits for a call.
+    pub(crate) fn waiter(&mut self) -> Option<&mut Waiter> {
+        self.requests.iter_mut().find_map(|request| match request {
+            SystemRequest::Await(waiter) => Some(&mut **waiter),
+            _ => None,
+        })
+    }
 }
+
+/// A function that begins a lookup. The future passes the result to the command itself.
+pub(crate) type Lookup = Box<dyn FnOnce(&dyn DynEntity) -> BoxFuture<'static, ()> + Send>;
 
 /// The actions that run once everything that the command depends on is committed.
 #[derive(Default)]

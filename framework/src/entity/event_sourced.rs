@@ -21,7 +21,7 @@ pub(crate) type Renumber = fn(&[u8], Seq) -> Option<bytes::Bytes>;
 /// other systems. It is often a unit struct. The state of an individual entity is
 /// [`State`](Self::State).
 ///
-/// See the [crate documentation](crate) for a complete example.
+/// The attribute [`entity`](macro@crate::entity) implements this trait and [`Handle`](crate::Handle).
 ///
 /// # Rules
 ///
@@ -102,11 +102,13 @@ pub trait EventSourced: Sized + Send + Sync + 'static {
     }
 }
 
-/// The set of commands that an entity accepts: a tuple of up to 24 command types.
+/// The set of commands that an entity accepts: a tuple of up to 24 command types, or
+/// [`commands!`](crate::entities::commands) with any number.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a valid command set for `{E}`",
     label = "expected a tuple of commands, each with `impl Handle<TheCommand> for {E}`; write \
-             `(TheCommand,)` for a single command"
+             `(TheCommand,)` for a single command",
+    note = "for more than 24 commands, write `duractor::entities::commands![A, B, ..]`"
 )]
 pub trait CommandSet<E> {
     /// Returns whether the set contains this command type.

@@ -5,6 +5,7 @@
 
 pub(crate) mod activity_result;
 pub(crate) mod backlog;
+pub(crate) mod caller;
 pub(crate) mod command_set;
 pub(crate) mod context;
 pub(crate) mod delivery_outcome;
@@ -30,3 +31,4 @@ pub(crate) mod trace;
 pub(crate) mod txn;
 pub(crate) mod txn_coordinator;
 pub(crate) mod txn_envelope;
+mod waiting_effect;

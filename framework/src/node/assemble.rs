@@ -33,6 +33,7 @@ use crate::{
         supervisor::{Root, keep, start_root, start_supervisor},
         wakeups::{WakeupIndex, Wakeups, empty_index_epoch, run_wakeups},
     },
+    services::activity::{Attempt, NodeSlot},
     sharding::router::Host,
     support::task::{AbortOnDrop, spawn},
 };
@@ -201,12 +202,29 @@ struct Running(Node);
 
 impl Running {
     fn keep(node: Node) -> Result<(), NodeError> {
-        let (root, running) = (node.root.clone(), Self(node));
+        let (root, running) = (node.root.clone(), Arc::new(Self(node)));
+        // This is set only here.
+        let _ = running.0.shared.state::<NodeSlot>().0.set(Arc::downgrade(&running) as _);
         let hold = async move {
             let _running = running;
             pending::<()>().await;
         };
         keep(&root, AbortOnDrop::new(&spawn(Box::pin(hold))))
+    }
+}
+
+impl Attempt {
+    /// Returns the node that runs this attempt, to send commands or run queries. This waits only
+    /// while the node is starting.
+    ///
+    /// [`Node::entity`] addresses the default tenant. For the caller's tenant, pass
+    /// `Tenant::of(attempt.entity())` to [`Node::tenant`].
+    pub async fn node(&self) -> Node {
+        match self.node.0.wait().await.upgrade().and_then(|it| it.downcast::<Running>().ok()) {
+            Some(running) => running.0.clone(),
+            // The node has stopped, and is about to drop the attempt.
+            None => pending().await,
+        }
     }
 }
 

@@ -31,11 +31,18 @@ use crate::{
     codec::{command::Command, declare::CommandLayout},
     config::Config,
     entity::{
-        command_set::check_known, effect::Handle, erased_effect::Options, error::AskError,
-        event_sourced::EventSourced, metadata::Metadata, system_state::is_reserved, trace::Tracer,
+        caller::{Recipient, TryAsk},
+        command_set::check_known,
+        effect::Handle,
+        erased_effect::Options,
+        error::AskError,
+        event_sourced::EventSourced,
+        metadata::Metadata,
+        system_state::is_reserved,
+        trace::Tracer,
     },
     net::link::Certificates,
-    runtime::entity_ref::{ask_options, generate_request_id},
+    runtime::entity_ref::{ask_options, generate_request_id, recipient},
     services::{
         query::keys::{Keys, REQUEST_TIMEOUT, Search},
         schemas::client::ClientShapes,
@@ -351,6 +358,8 @@ impl<E: Handle<C>, C: Command> ClientAsk<E, C> {
         &self.entity.client.inner.env
     }
 }
+
+recipient!(ClientRef, ClientAsk);
 
 impl<E: Handle<C>, C: Command> IntoFuture for ClientAsk<E, C> {
     type Output = Result<C::Reply, AskError>;

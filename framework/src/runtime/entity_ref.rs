@@ -12,6 +12,7 @@ use tokio::{
 use crate::{
     codec::command::Command,
     entity::{
+        caller::{Recipient, TryAsk},
         command_set::check_known,
         context::{Kinds, SideEffectContext},
         effect::Handle,
@@ -480,6 +481,55 @@ macro_rules! ask_options {
     };
 }
 pub(crate) use ask_options;
+
+/// Gives a [`TryAsk`] the options of the ask that it wraps, and implements [`Recipient`].
+macro_rules! recipient {
+    ($reference:ident, $ask:ident) => {
+        impl<E: EventSourced> Recipient for $reference<E> {
+            type Entity = E;
+            type Ask<C: Command>
+                = $ask<E, C>
+            where
+                E: Handle<C>;
+
+            fn ask_of<C: Command>(this: &Self, command: C) -> $ask<E, C>
+            where
+                E: Handle<C>,
+            {
+                this.ask(command)
+            }
+        }
+
+        impl<E: Handle<C>, C: Command<Reply = Result<T, X>>, T, X> $ask<E, C> {
+            /// Merges the entity's own error with [`AskError`], so that one `?` handles both.
+            pub fn flatten(self) -> TryAsk<Self> {
+                TryAsk::new(self)
+            }
+        }
+
+        impl<E: Handle<C>, C: Command> TryAsk<$ask<E, C>> {
+            recipient!($ask: request_id(id: RequestId), with_generated_request_id());
+            recipient!($ask: timeout(timeout: Duration), metadata(metadata: Metadata));
+            recipient!($ask: lease_read(), ack(ack: Ack), expected_revision(revision: Seq));
+        }
+    };
+    ($ask:ident: $($option:ident($($value:ident: $type:ty)?)),*) => {$(
+        #[doc = concat!("See [`", stringify!($ask), "::", stringify!($option), "`].")]
+        pub fn $option(self $(, $value: $type)?) -> Self {
+            Self(self.0.$option($($value)?))
+        }
+    )*};
+}
+pub(crate) use recipient;
+
+recipient!(EntityRef, Ask);
+
+impl<E: Handle<C>, C: Command> TryAsk<Ask<E, C>> {
+    /// See [`Ask::stale`]. The entity's own error stays in the reply.
+    pub fn stale(self) -> AskStale<E, C> {
+        self.0.stale()
+    }
+}
 
 impl<E: Handle<C>, C: Command> Ask<E, C> {
     ask_options!();

@@ -120,5 +120,7 @@ duractor_journal::planted_bugs! {
         PauseOutlastsLapse,
         /// A node takes over however long it was cut off from the witness.
         SeatNeverExpires,
+        /// The retry of a command that waits for a call is handled as a new command.
+        RetryCallsAgain,
     }
 }

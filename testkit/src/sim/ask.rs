@@ -5,9 +5,11 @@ use std::{future::IntoFuture, sync::Arc, time::Duration};
 use bytes::Bytes;
 use duractor::{
     AskError, Command, CommitStatus, EventSourced, Handle, Node, RequestId,
+    entities::Recipient,
     testing::{encode_reply, settings},
 };
 use duractor_journal::{EntityId, NodeId};
+use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
 use super::{excerpt::is_traced, history::CommandOutcome, subject::TypedSubject, world::World};
@@ -135,6 +137,22 @@ impl<E: EventSourced> SimEntity<E> {
         let (settled, result) = way.go::<C>(&subject).await;
         subject.end(number, settled);
         result
+    }
+}
+
+impl<E: EventSourced> Recipient for SimEntity<E> {
+    type Entity = E;
+    type Ask<C: Command>
+        = BoxFuture<'static, Result<C::Reply, AskError>>
+    where
+        E: Handle<C>;
+
+    fn ask_of<C: Command>(this: &Self, command: C) -> Self::Ask<C>
+    where
+        E: Handle<C>,
+    {
+        let this = this.clone();
+        Box::pin(async move { this.ask(command).await })
     }
 }
 

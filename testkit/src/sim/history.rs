@@ -213,7 +213,7 @@ impl<'a, E: EventSourced> JournalModel<'a, E> {
     fn replies(&self, entity: &E, command: &SentCommand<E>, after: usize, now: Timestamp) -> bool {
         let CommandOutcome::Replied { reply, .. } = &command.settled else { return false };
         let Some(decided) = self.decide(entity, command, after, now) else { return false };
-        !decided.writes && decided.reply.is_some_and(|decided| command.same(&decided, reply))
+        !decided.writes && decided.reply.is_some_and(|it| it.is_empty() || command.same(&it, reply))
     }
 
     /// Locates a command in the journal, and checks that its records match the handler's decision.
@@ -312,6 +312,10 @@ impl<'a, E: EventSourced> JournalModel<'a, E> {
         let written: Vec<_> = written.map(|record| &record.event).collect();
         let now = self.journal[last].timestamp;
         let Some(decided) = self.decide(entity, command, from, now) else { return Fits::Not };
+        // The rest of the decision depends on the result of a call or a lookup.
+        if decided.reply.as_ref().is_some_and(Bytes::is_empty) {
+            return Fits::Events;
+        }
         let same = |(event, stored): (&E::Event, &&NewEvent)| {
             let schema = event.schema();
             let named = (schema.name, schema.version) == (&*stored.name, stored.schema_version);

@@ -12,7 +12,7 @@ pub const STATE_KIND: &str = "duractor.cluster";
 ///
 /// An event is recorded only if every member understands it, so that nodes of two releases can
 /// share a cluster.
-pub const LEVEL: u16 = 8;
+pub const LEVEL: u16 = 9;
 
 /// The level that shard splits need.
 pub(crate) const SPLIT_LEVEL: u16 = 6;

@@ -1,12 +1,13 @@
 //! Handling of an entity's system state while a command is decided.
 
+use bytes::Bytes;
 use duractor_journal::{EntityId, JournalError, NewEvent, Request, Timestamp, check::bytes_of};
 
-use super::{Halt, Rules, StateMachine, crash, pipeline::ReplyKind, reject};
+use super::{Halt, Rules, StateMachine, pipeline::ReplyKind, reject};
 use crate::{
     codec::event::Event,
     entity::{
-        erased_effect::{BoxEnvelope, Envelope},
+        erased_effect::BoxEnvelope,
         error::AskError,
         full_outbox::outbox_id,
         system_state::{DedupResult, Denied, Origin, Reserved, SystemRequest},
@@ -144,26 +145,22 @@ impl StateMachine {
         }
     }
 
-    /// Adds the reply to the completion event of a delivery, if the sender wants it and it fits in
-    /// the batch. `bytes` is the batch's size without the reply. A reply that does not fit is sent
-    /// but not stored, so a duplicate learns only that the command was executed.
+    /// Adds the reply to the completion event of a delivery, if it fits in the batch. `bytes` is
+    /// the batch's size without the reply. A reply that does not fit is sent but not stored, so a
+    /// duplicate learns only that the command was executed.
     pub(super) fn add_reply(
         &self,
         rules: &Rules,
-        envelope: &dyn Envelope,
+        reply: Option<Bytes>,
         origin: &Origin,
         done: Written,
         bytes: usize,
-    ) -> Result<Written, Halt> {
-        if !origin.wants_reply() {
-            return Ok(done);
-        }
-        let reply = envelope.encode_reply().map_err(crash)?;
-        match self.encode_system_event(rules, origin.completion_event(Some(reply))) {
+    ) -> Written {
+        match self.encode_system_event(rules, origin.completion_event(reply)) {
             Ok(whole) if bytes + whole.1.payload.len() <= rules.limits.max_batch_bytes => {
-                Ok((whole.0, NewEvent { payload: whole.1.payload, ..done.1 }))
+                (whole.0, NewEvent { payload: whole.1.payload, ..done.1 })
             }
-            _ => Ok(done),
+            _ => done,
         }
     }
 

@@ -18,11 +18,13 @@ mod stash;
 pub(crate) mod tests;
 pub(crate) mod timers;
 mod transact;
+mod waiting;
 pub(crate) mod window;
 
 use std::{
     collections::{BTreeMap, VecDeque},
     mem,
+    ops::RangeInclusive,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
 };
@@ -38,9 +40,10 @@ pub(crate) use self::transact::{Offer, Undecided};
 use self::{
     capacity::{BacklogState, Warnings},
     pipeline::{PendingReply, Pipeline, Released, ReplyKind},
-    stash::Stash,
+    stash::{DEFERRED, LOOKING_UP, Stash},
     timers::Timers,
     transact::TentativeCommand,
+    waiting::Wait,
     window::{CompletedRequest, DedupWindow, Remembered, binding},
 };
 use crate::{
@@ -184,6 +187,17 @@ struct Outcome {
     draft: Option<(PendingBatch, usize)>,
     effect: ErasedEffect,
     snapshot: Option<Bytes>,
+    wait: Wait,
+}
+
+impl Outcome {
+    fn new(
+        draft: Option<(PendingBatch, usize)>,
+        effect: ErasedEffect,
+        snapshot: Option<Bytes>,
+    ) -> Self {
+        Self { draft, effect, snapshot, wait: Wait::default() }
+    }
 }
 
 impl StateMachine {
@@ -325,7 +339,13 @@ impl StateMachine {
 
     /// Returns the commands that a transaction has unstashed, which must be handled next.
     pub(crate) fn take_unstashed(&mut self) -> VecDeque<BoxEnvelope> {
-        if mem::take(&mut self.must_unstash) { self.take_stash() } else { VecDeque::new() }
+        if mem::take(&mut self.must_unstash) { self.unstash(None) } else { VecDeque::new() }
+    }
+
+    /// Takes the stashed commands with these ranks, or all that do not wait for their own call.
+    fn unstash(&mut self, ranks: Option<&RangeInclusive<u64>>) -> VecDeque<BoxEnvelope> {
+        let ranks = ranks.unwrap_or(&(0..=DEFERRED));
+        self.stash.as_mut().map(|stash| stash.take_ranks(ranks)).unwrap_or_default()
     }
 
     /// Removes and returns the expired stashed commands. They would otherwise keep the entity in
@@ -423,29 +443,38 @@ impl StateMachine {
         if envelope.is_step() {
             return (self.step(rules, now, envelope), self.take_unstashed());
         }
+        if let Some(number) = self.awaited_call(&*envelope) {
+            return (self.join_call(number, envelope), unstashed);
+        }
         if let Some(what) = self.reply_without_handler(rules, now, &mut envelope) {
             return (self.reply(what, envelope), unstashed);
+        }
+        if self.must_defer(&*envelope) {
+            return (self.defer(rules, envelope), unstashed);
         }
         let lease_read = envelope.options().lease_read && !self.lacks_lease;
         let decided = catch_unwind(AssertUnwindSafe(|| self.decide(rules, now, envelope.as_mut())));
         let decision = match decided {
             Err(panic) => Decision::Crashed(envelope, panic_text(panic.as_ref())),
             Ok(Err(halt)) => self.halt(envelope, halt),
-            Ok(Ok(Outcome { draft, effect, snapshot })) => {
+            Ok(Ok(Outcome { draft, mut effect, snapshot, wait })) => {
                 if effect.unstash {
-                    unstashed = match (&effect.ranks, &mut self.stash) {
-                        (Some(ranks), Some(stash)) => stash.take_ranks(ranks),
-                        _ => self.take_stash(),
-                    };
+                    unstashed = self.unstash(effect.ranks.as_ref());
                 }
                 let read = if lease_read { ReplyKind::LeaseRead } else { ReplyKind::Read };
                 let what = draft.as_ref().map_or(read, |(_, bytes)| ReplyKind::Write(*bytes));
-                let mut envelope = Some(envelope);
+                let mut envelope = self.begin_waiting(&wait, envelope);
                 if let Some(stashed) = envelope.take_if(|_| effect.stash) {
-                    let rank = effect.ranks.as_ref().map_or(0, |ranks| *ranks.start());
-                    self.stash.get_or_insert_default().push(stashed, rank);
+                    let mut rank = effect.ranks.as_ref().map_or(0, |ranks| *ranks.start());
+                    let stash = self.stash.get_or_insert_default();
+                    if let Some(begin) = effect.lookup.take() {
+                        (stash.lookup, stash.is_looking_up) = (Some(begin(&*rules.entity)), true);
+                        rank = LOOKING_UP;
+                    }
+                    stash.push(stashed, rank);
                 }
                 self.hold(what, envelope, effect, snapshot);
+                self.end_waiting(wait);
                 draft.map_or(Decision::Held, |(draft, _)| Decision::Submit(draft))
             }
         };
@@ -473,12 +502,7 @@ impl StateMachine {
             let replied = written.or_else(|| Some((find(&self.unwritten)?, ReplyKind::Read)));
             if let Some(((reply, is_reused), what)) = replied {
                 match reply {
-                    _ if is_reused => {
-                        let expected = format!("{:?}", envelope.name());
-                        let found = "a request with other contents".to_owned();
-                        let cause = CodecError::OtherReply { expected, found };
-                        envelope.reject(AskError::RequestIdReused(cause));
-                    }
+                    _ if is_reused => envelope.reject(reused_id(envelope.name())),
                     Remembered::Reply(reply) if !is_unpreserved_reply(envelope.name(), &reply) => {
                         envelope.recall(&reply);
                     }
@@ -498,6 +522,11 @@ impl StateMachine {
         let known = self.reply_if_duplicate(envelope);
         if known.is_some() {
             return known;
+        }
+        // The command has been consumed, and nothing connects it with its call any more.
+        if envelope.is_waiting() {
+            envelope.reject(AskError::Lost { entity: self.context.entity.clone() });
+            return Some(ReplyKind::Repeat);
         }
         self.reject_revision_mismatch(envelope.as_mut()).then_some(ReplyKind::Read)
     }
@@ -544,7 +573,7 @@ impl StateMachine {
         let is_marked = marker.is_some();
         let deletes = deletion::deletes(marker.as_ref());
         let is_accepted = envelope.is_accepted_work();
-        if effect.stash && !is_accepted {
+        if effect.stash && effect.lookup.is_none() && !is_accepted {
             self.check_stash(rules)?;
         }
         if !is_accepted {
@@ -553,9 +582,12 @@ impl StateMachine {
         if !effect.after.timers.is_empty() && !is_accepted {
             self.check_timers(&effect.after.timers, rules.settings.timers)?;
         }
-        // A stashed command has not been executed yet.
-        let origin = envelope.options().origin.clone().filter(|_| !effect.stash);
+        let mut wait = self.plan_wait(envelope, &mut effect)?;
+        // A stashed command has not been executed yet, and one that waits has no reply yet.
+        let origin = envelope.options().origin.clone();
+        let origin = origin.filter(|it| !effect.stash && !(wait.begins && it.wants_reply()));
         let kept = self.grant(rules, now, mem::take(&mut effect.requests), is_accepted)?;
+        wait.note_call(&kept);
         let kept = kept.into_iter().map(|event| self.encode_system_event(rules, event));
         let kept = kept.collect::<Result<Vec<_>, _>>()?;
         if effect.events.is_empty() && kept.is_empty() && origin.is_none() && !deletes {
@@ -566,7 +598,7 @@ impl StateMachine {
             if !effect.stash && !effect.after.is_empty() {
                 self.remember_unwritten(rules, now, envelope)?;
             }
-            return Ok(Outcome { draft: None, effect, snapshot: None });
+            return Ok(Outcome::new(None, effect, None));
         }
         if !effect.stash && self.context.request_id.is_some() {
             self.check_window(rules, now, &self.window)?;
@@ -574,14 +606,17 @@ impl StateMachine {
         // The reply is not known yet and is added later.
         let done = origin.as_ref().map(|origin| origin.completion_event(None));
         let mut done = done.map(|event| self.encode_system_event(rules, event)).transpose()?;
+        let waited = self.waiting_delivery(rules, &wait)?;
         let mut events = mem::take(&mut effect.events);
-        let system_events = kept.len() + usize::from(done.is_some()) + usize::from(is_marked);
+        let completions = usize::from(done.is_some()) + usize::from(waited.is_some());
+        let system_events = kept.len() + completions + usize::from(is_marked);
         let (mut encoded, mut bytes) = self.encode(rules, &mut events, system_events)?;
         if is_multi_site {
             let reserved = done.iter_mut().chain(&mut marker).map(|(_, event)| event);
             self.stamp(rules, encoded.iter_mut().chain(reserved));
         }
-        let reserved = kept.iter().chain(&done).chain(&marker).map(|(_, event)| event);
+        let reserved = kept.iter().chain(waited.iter().map(|it| &it.0)).chain(&done).chain(&marker);
+        let reserved = reserved.map(|(_, event)| event);
         let size = self.check_capacity(rules, encoded.iter().chain(reserved))?;
         let expected = self.seq();
         let wanted = self.apply(rules, &events, &encoded)
@@ -589,20 +624,31 @@ impl StateMachine {
         // The reply must come from the state that the snapshot preserves.
         let stored = if wanted && !deletes { self.store_state(rules) } else { None };
         envelope.settle(&*self.state);
+        wait.take_reply(envelope);
         envelope.prepare_reply().map_err(crash)?;
         if system_events > 0 {
-            let done = done.zip(origin);
-            let done = done.map(|(done, of)| self.add_reply(rules, envelope, &of, done, size));
-            for event in kept.into_iter().chain(done.transpose()?).chain(marker) {
+            let done = match done.zip(origin) {
+                Some((done, origin)) if origin.wants_reply() => {
+                    let reply = envelope.encode_reply().map_err(crash)?;
+                    Some(self.add_reply(rules, Some(reply), &origin, done, size))
+                }
+                done => done.map(|(done, _)| done),
+            };
+            let waited = waited.map(|(it, of)| self.add_reply(rules, wait.reply(), &of, it, size));
+            for event in kept.into_iter().chain(waited).chain(done).chain(marker) {
                 bytes += self.apply_system_event(rules, now, event, &mut encoded);
             }
             self.note_overflow(rules, now);
             effect.after.kept = Some(self.meta.assigned_numbers());
         }
         let last = self.seq();
-        // A stashed command has no reply yet.
-        let request =
-            if effect.stash { None } else { self.remember(rules, now, envelope, &encoded)? };
+        let request = match self.waiting_request(rules, &wait, &encoded) {
+            None if !effect.stash && !wait.begins => self.request_of(rules, envelope, &encoded)?,
+            request => request,
+        };
+        if let Some(Request { id, reply }) = request.clone() {
+            self.window.insert(CompletedRequest { id, seq: last, at: now, reply }, &rules.settings);
+        }
         let mut snapshot = stored.and_then(|state| self.image(rules, &state));
         if is_marked {
             snapshot = self.snapshot_after_marker(rules, &mut effect).or(snapshot);
@@ -611,7 +657,7 @@ impl StateMachine {
         let early = envelope.options().ack == Ack::Leader;
         let draft =
             PendingBatch { expected, last, timestamp: now, request, events: encoded, due, early };
-        Ok(Outcome { draft: Some((draft, bytes)), effect, snapshot })
+        Ok(Outcome { draft: Some((draft, bytes)), effect, snapshot, wait })
     }
 
     /// Encodes a batch and checks it against the journal's limits before any state is changed. The
@@ -701,11 +747,10 @@ impl StateMachine {
         Some(digest.map_or_else(|| id.clone(), |digest| binding::bind(id, digest)))
     }
 
-    /// Records the reply to a command with a request id, to be written with these events.
-    fn remember(
-        &mut self,
+    /// Returns the command's request id and reply, to be written with these events.
+    fn request_of(
+        &self,
         rules: &Rules,
-        now: Timestamp,
         envelope: &dyn Envelope,
         events: &[NewEvent],
     ) -> Result<Option<Request>, Halt> {
@@ -713,9 +758,6 @@ impl StateMachine {
         let reply = envelope.encode_reply().map_err(crash)?;
         let request = Request { id, reply };
         self.check_size(rules, Some(&request), events).map_err(into_crash)?;
-        let Request { id, reply } = request.clone();
-        let replied = CompletedRequest { id, seq: self.seq(), at: now, reply };
-        self.window.insert(replied, &rules.settings);
         Ok(Some(request))
     }
 
@@ -779,6 +821,12 @@ enum Halt {
     Refuse(AskError),
     /// The state was changed, but the events that changed it cannot be written.
     Crash(String),
+}
+
+/// Returns the error for a command whose request id belongs to another request.
+fn reused_id(command: &str) -> AskError {
+    let (expected, found) = (format!("{command:?}"), "a request with other contents".to_owned());
+    AskError::RequestIdReused(CodecError::OtherReply { expected, found })
 }
 
 fn crash(error: impl ToString) -> Halt {

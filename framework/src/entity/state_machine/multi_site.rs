@@ -72,7 +72,7 @@ impl StateMachine {
             _ => !clock.has(stamp),
         };
         let Some(stamp) = Stamp::of(&event).filter(is_new) else {
-            return Ok(Outcome { draft: None, effect: ErasedEffect::default(), snapshot: None });
+            return Ok(Outcome::new(None, ErasedEffect::default(), None));
         };
         if !last_wins && !clock.has_causes(&stamp) {
             return Err(self.not_multi_site("apply an event before those that it follows"));
@@ -102,6 +102,6 @@ impl StateMachine {
         let is_due = self.takes_snapshot(false, &rules.settings);
         let snapshot = if is_due { self.snapshot(rules) } else { None };
         let draft = PendingBatch::new(expected, last, now, vec![event]);
-        Ok(Outcome { draft: Some((draft, bytes)), effect, snapshot })
+        Ok(Outcome::new(Some((draft, bytes)), effect, snapshot))
     }
 }

@@ -5,12 +5,23 @@ use std::{
     ops::RangeInclusive,
 };
 
+use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::entity::{erased_effect::BoxEnvelope, system_state::Origin};
 
 /// A command's [rank](crate::entity::erased_effect::ErasedEffect::ranks), and its number.
 type Key = (u64, u64);
+
+/// The rank of the command that continues after its lookup. Handlers choose only lower ranks.
+pub(super) const LOOKING_UP: u64 = DEFERRED - 1;
+/// The rank of the commands that wait for another command's call or lookup.
+pub(super) const DEFERRED: u64 = (1 << 63) - 1;
+
+/// Returns the rank of the commands that wait for the reply which follows from this call.
+pub(super) fn rank_of_call(number: u64) -> u64 {
+    1 << 63 | number
+}
 
 /// The stashed commands. Only unstashing visits all of them.
 #[derive(Default)]
@@ -23,6 +34,10 @@ pub(super) struct Stash {
     next: u64,
     /// The number of commands that are not accepted work.
     pub(super) from_callers: usize,
+    /// Whether a lookup has not ended yet.
+    pub(super) is_looking_up: bool,
+    /// That lookup, until the actor starts it.
+    pub(super) lookup: Option<BoxFuture<'static, ()>>,
 }
 
 impl Stash {
@@ -60,17 +75,23 @@ impl Stash {
 
     /// Removes and returns the commands with these ranks, in order.
     pub(super) fn take_ranks(&mut self, ranks: &RangeInclusive<u64>) -> VecDeque<BoxEnvelope> {
-        let keys = (*ranks.start(), 0)..=(*ranks.end(), u64::MAX);
-        let next = || self.remove(*self.commands.range(keys.clone()).next()?.0);
-        std::iter::from_fn(next).collect()
+        std::iter::from_fn(|| self.pop(ranks)).collect()
     }
 
-    /// Removes a command without an origin. Only those expire or have a rank.
+    /// Removes and returns the first command with one of these ranks.
+    pub(super) fn pop(&mut self, ranks: &RangeInclusive<u64>) -> Option<BoxEnvelope> {
+        let keys = (*ranks.start(), 0)..=(*ranks.end(), u64::MAX);
+        self.remove(*self.commands.range(keys).next()?.0)
+    }
+
     fn remove(&mut self, key: Key) -> Option<BoxEnvelope> {
         let envelope = self.commands.remove(&key)?;
         self.from_callers -= usize::from(!envelope.is_accepted_work());
         if let Some(deadline) = envelope.options().deadline {
             self.deadlines.remove(&(deadline, key));
+        }
+        if let Some(origin) = &envelope.options().origin {
+            self.origins.remove(origin);
         }
         Some(envelope)
     }

@@ -137,7 +137,7 @@ impl StateMachine {
             set_reply::<Prepare>(&mut envelope, &Promise::Prepared { number: 0, reply });
             return self.reply(ReplyKind::Repeat, envelope);
         }
-        if self.is_held() {
+        if self.is_held() || self.meta.exclusive_call().is_some() {
             let id = envelope.options().request_id.as_ref();
             let considered = self.considering.as_ref().and_then(|it| it.request.as_ref());
             let same = considered.is_some_and(|request| Some(&request.id) == id);
@@ -231,7 +231,7 @@ impl StateMachine {
             set_reply::<Prepare>(&mut envelope, &Promise::Prepared { number, reply });
             return self.reply(ReplyKind::Repeat, envelope);
         }
-        if self.considering.is_some() {
+        if self.considering.is_some() || self.meta.exclusive_call().is_some() {
             return self.stop(envelope, Stopped::Conflict);
         }
         let proposed = self.propose(rules, now, &mut command);
@@ -404,6 +404,7 @@ impl StateMachine {
     /// outside transactions.
     fn check_allowed_in_transaction(&self, effect: &ErasedEffect) -> Result<(), Halt> {
         let parts = [
+            (effect.lookup.is_some(), "a lookup"),
             (effect.stash, "stash"),
             (effect.unstash, "unstash"),
             (effect.passivate, "passivate"),
@@ -450,7 +451,7 @@ impl StateMachine {
         self.reply(ReplyKind::Read, envelope)
     }
 
-    fn reject(&mut self, mut envelope: BoxEnvelope, error: AskError) -> Decision {
+    pub(super) fn reject(&mut self, mut envelope: BoxEnvelope, error: AskError) -> Decision {
         envelope.options().note_refusal();
         envelope.reject(error);
         self.reply(ReplyKind::Read, envelope)

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
-use duractor_journal::Timestamp;
+use duractor_journal::{EntityId, RequestId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{Section, call::Call, timetable::Timetable};
@@ -10,6 +10,8 @@ use crate::support::counted::Counted;
 
 /// The cluster level from which every member can replay the events of activities.
 pub(crate) const ACTIVITY_LEVEL: u16 = 7;
+/// The cluster level from which every member can replay a command that waits for a call.
+pub(crate) const WAITER_LEVEL: u16 = 9;
 
 /// A random idempotency key.
 pub(crate) type CallKey = [u8; 16];
@@ -30,6 +32,30 @@ pub(crate) struct PendingCall {
     pub(crate) stop: Option<Stop>,
     /// Cleared when the entity is deleted.
     pub(crate) wants_result: bool,
+    /// The command that waits for the result. It is stored separately.
+    #[serde(skip)]
+    pub(crate) waiter: Option<Arc<Waiter>>,
+}
+
+/// A command that waits for a call. This type is stored, so its fields must stay in this order.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Waiter {
+    /// The command's name.
+    pub(crate) command: String,
+    /// Whether the entity's other commands wait too.
+    pub(crate) is_exclusive: bool,
+    /// The identity of the command, if it can arrive again.
+    pub(crate) sender: Option<Sender>,
+    /// The digest of the request, if its caller gave one.
+    pub(crate) digest: Option<String>,
+    pub(crate) metadata: BTreeMap<String, String>,
+}
+
+/// The identity by which a retry of a command is recognized. This type is stored.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Sender {
+    Request(RequestId),
+    Delivery { from: EntityId, number: u64 },
 }
 
 /// The reason why a call gets no further attempt. This type is stored.
@@ -65,6 +91,10 @@ pub(crate) struct Activities {
     pub(super) last: u64,
     pub(super) pending: BTreeMap<u64, Counted<PendingCall>>,
     pub(super) timetable: Timetable,
+    /// The numbers of the calls for which commands wait, by their senders.
+    pub(super) awaited: BTreeMap<Sender, u64>,
+    /// The call for which all of the entity's commands wait.
+    pub(super) exclusive: Option<u64>,
 }
 
 impl Activities {
@@ -79,12 +109,46 @@ impl Activities {
         Section::Activities { last: self.last, pending: pending.collect() }
     }
 
+    /// Returns the section for the waiting commands, if there are any.
+    pub(super) fn waiters(&self) -> Option<Section> {
+        let all = self.pending.iter();
+        let all = all.filter_map(|(number, call)| Some((*number, call.waiter.as_deref()?.clone())));
+        let waiters: Vec<_> = all.collect();
+        (!waiters.is_empty()).then_some(Section::Waiters { waiters })
+    }
+
+    pub(super) fn add_waiter(&mut self, number: u64, waiter: Waiter) {
+        let Some(call) = self.pending.get_mut(&number) else { return };
+        if waiter.is_exclusive && call.wants_result {
+            self.exclusive = Some(number);
+        }
+        self.awaited.extend(waiter.sender.clone().map(|sender| (sender, number)));
+        call.waiter = Some(Arc::new(waiter));
+    }
+
+    pub(super) fn end(&mut self, number: u64) {
+        self.exclusive.take_if(|exclusive| *exclusive == number);
+        // The command may wait for another call by now.
+        if let Some(waiter) = self.remove(number).and_then(|call| call.waiter)
+            && let Some(sender) = &waiter.sender
+            && self.awaited.get(sender) == Some(&number)
+        {
+            self.awaited.remove(sender);
+        }
+    }
+
+    /// Keeps the results of the pending calls from the entity, which is deleted.
+    pub(super) fn drop_results(&mut self) {
+        self.pending.values_mut().for_each(|call| call.wants_result = false);
+        self.exclusive = None;
+    }
+
     fn insert(&mut self, number: u64, call: PendingCall) {
         self.timetable.insert((call.due, number), call.revision);
         self.pending.insert(number, Counted(call));
     }
 
-    pub(super) fn remove(&mut self, number: u64) -> Option<PendingCall> {
+    fn remove(&mut self, number: u64) -> Option<PendingCall> {
         let Counted(call) = self.pending.remove(&number)?;
         self.timetable.remove(call.revision);
         Some(call)
@@ -102,6 +166,7 @@ impl Activities {
             last_error: None,
             stop: None,
             wants_result: true,
+            waiter: None,
         };
         self.insert(number, call);
     }

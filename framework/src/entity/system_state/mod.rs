@@ -40,7 +40,7 @@ use bytes::Bytes;
 use duractor_journal::{EntityId, Seq, Timestamp};
 
 use self::{
-    activities::{Activities, CallKey, FailedAttempt, PendingCall, Stop},
+    activities::{Activities, CallKey, FailedAttempt, PendingCall, Sender, Stop, Waiter},
     deletion::LastDeletion,
     held::Preparations,
     inbox::{Inbox, LastDelivery},
@@ -126,6 +126,9 @@ pub(crate) enum Reserved {
     /// The call's result was handled in this batch.
     #[event(name = "duractor.call-ended")]
     CallEnded { number: u64 },
+    /// The command that made the call waits for it, and gets its reply when the call ends.
+    #[event(name = "duractor.call-awaited")]
+    CallAwaited { number: u64, waiter: Waiter },
 }
 
 /// One component of the system state, as stored in a snapshot.
@@ -145,6 +148,9 @@ enum Section {
     Sites { clock: Clock },
     #[event(name = "activities")]
     Activities { last: u64, pending: Vec<(u64, PendingCall)> },
+    /// Follows `Activities`.
+    #[event(name = "waiters")]
+    Waiters { waiters: Vec<(u64, Waiter)> },
 }
 
 /// An encoded section: its name, version and fields.
@@ -199,6 +205,17 @@ impl SystemState {
     pub(crate) fn calls(&self) -> &BTreeMap<u64, Counted<PendingCall>> {
         const NONE: &BTreeMap<u64, Counted<PendingCall>> = &BTreeMap::new();
         self.parts.as_ref().map_or(NONE, |parts| &parts.activities.pending)
+    }
+
+    /// Returns the number of the call for which this sender's command waits.
+    pub(crate) fn awaited_call(&self, sender: impl FnOnce() -> Option<Sender>) -> Option<u64> {
+        let awaited = &self.parts.as_ref()?.activities.awaited;
+        if awaited.is_empty() { None } else { awaited.get(&sender()?).copied() }
+    }
+
+    /// Returns the number of the call for which all of the entity's commands wait.
+    pub(crate) fn exclusive_call(&self) -> Option<u64> {
+        self.parts.as_ref()?.activities.exclusive
     }
 
     pub(crate) fn call_timetable(&self) -> Option<&Timetable> {
@@ -292,7 +309,7 @@ impl SystemState {
             Reserved::Deleted { .. } => {
                 *reminders = Reminders::new(reminders.last(), Vec::new());
                 outbox.drop_outcomes();
-                activities.pending.values_mut().for_each(|call| call.wants_result = false);
+                activities.drop_results();
             }
             Reserved::StillDeleted {} => {}
             Reserved::Called { number, key, input } => activities.add(number, key, input, at),
@@ -300,7 +317,8 @@ impl SystemState {
             Reserved::CallChanged { number, revision, stop } => {
                 activities.change(number, revision, stop)
             }
-            Reserved::CallEnded { number } => drop(activities.remove(number)),
+            Reserved::CallEnded { number } => activities.end(number),
+            Reserved::CallAwaited { number, waiter } => activities.add_waiter(number, waiter),
         }
     }
 
@@ -313,6 +331,7 @@ impl SystemState {
             sections.push(prepared.section());
         }
         sections.extend((activities.last > 0).then(|| activities.section()));
+        sections.extend(activities.waiters());
         let deletion = |LastDeletion { at, marked }| Section::Deletion { at, marked };
         sections.extend(parts.deletion.map(deletion));
         sections.extend(self.clock().map(|clock| Section::Sites { clock: clock.clone() }));
@@ -344,6 +363,11 @@ impl SystemState {
                     }
                     Section::Activities { last, pending } => {
                         parts.activities = Activities::new(last, pending);
+                    }
+                    Section::Waiters { waiters } => {
+                        for (number, waiter) in waiters {
+                            parts.activities.add_waiter(number, waiter);
+                        }
                     }
                     Section::Sites { clock } => parts.clock = Some(Box::new(clock)),
                     Section::Deletion { at, marked } => {

@@ -8,7 +8,7 @@ use duractor_journal::{EntityId, Timestamp};
 
 use super::{
     AssignedNumbers, Call, Reserved, SystemState, Then,
-    activities::{CallFilter, CallKey, FailedAttempt, Stop},
+    activities::{CallFilter, CallKey, FailedAttempt, Stop, Waiter},
     inbox::DedupResult,
     outbox::floor,
     reminders::Reminders,
@@ -38,6 +38,8 @@ pub(crate) enum SystemRequest {
         key: Option<CallKey>,
         input: Call,
     },
+    /// Makes the command wait for the call that precedes this request.
+    Await(Box<Waiter>),
     CancelCalls(CallFilter),
     /// Makes a call due at once, and stops it if `stop` is set.
     ChangeCall {
@@ -180,6 +182,7 @@ impl SystemState {
                     (deliveries, call) = (deliveries + 1, call + 1);
                     Reserved::Called { number: call, key: key.unwrap_or_default(), input }
                 }
+                SystemRequest::Await(it) => Reserved::CallAwaited { number: call, waiter: *it },
                 SystemRequest::CancelCalls(CallFilter(matches)) => {
                     for (&number, pending) in self.calls() {
                         if pending.stop.is_none() && matches(&pending.input) {

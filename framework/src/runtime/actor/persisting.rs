@@ -91,6 +91,7 @@ impl Incarnation {
                 Notice::Erased => self.end = End::Erased,
                 Notice::Passivate => passivates = true,
                 Notice::Timer => self.fire_timers(),
+                Notice::LookedUp => core.end_lookup(),
                 Notice::Saved => self.snapshot_saved(),
             }
         }

@@ -1,4 +1,4 @@
-//! Post-commit work: side effects and snapshots.
+//! An entity's tasks: side effects, lookups and snapshots.
 //!
 //! Called from [`persisting`](super::persisting). Tasks started here count as the entity's work, so
 //! the entity is not passivated and node shutdown waits for them.
@@ -13,7 +13,8 @@ use std::{
 use bytes::Bytes;
 use duractor_journal::{Seq, Term};
 use duractor_snapshot::{Retention, Saved, Snapshot, SnapshotError};
-use futures_util::FutureExt;
+use futures_util::{FutureExt, future::BoxFuture};
+use tokio::time::{Instant, timeout_at};
 use tracing::Instrument;
 
 use super::{End, Incarnation, deletion::Cleanup, unread};
@@ -27,7 +28,7 @@ use crate::{
         watchdog::Activity,
     },
     sharding::obsolete::is_obsolete,
-    support::task::spawn,
+    support::task::{deadline, spawn},
 };
 
 /// How often the snapshot of a deleted entity is sent. No later snapshot would make up for a loss.
@@ -70,6 +71,25 @@ impl Incarnation {
         if after.retire && matches!(self.end, End::No) && may_retire() {
             self.end = End::Passivate;
         }
+    }
+
+    /// Runs a command's lookup until it ends, or its caller stops waiting.
+    pub(super) fn look_up(
+        &self,
+        lookup: BoxFuture<'static, ()>,
+        command: &'static str,
+        until: Option<Instant>,
+    ) {
+        let (mailbox, generation) = (self.mailbox.clone(), self.generation);
+        let until = until.unwrap_or_else(|| deadline(mailbox.kind.settings().ask_timeout));
+        let task = async move {
+            if timeout_at(until, lookup).await.is_err() {
+                tracing::warn!(entity = %mailbox.id, command, "a command's lookup timed out");
+            }
+            mailbox.notice(generation, Notice::LookedUp);
+            Ok(())
+        };
+        self.side(SideEffect::Task(Box::new(|_| Box::pin(task))), Seq::ZERO, Some(command));
     }
 
     fn side(&self, side: SideEffect, revision: Seq, command: Option<&'static str>) {

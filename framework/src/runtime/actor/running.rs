@@ -18,7 +18,7 @@ use crate::{
         state_machine::Decision,
     },
     runtime::{
-        mailbox::{Turn, Work},
+        mailbox::{Admission, Turn, Work},
         watchdog::Activity,
     },
 };
@@ -38,7 +38,7 @@ impl Incarnation {
         self.enter_shard();
         for _ in 0..BURST {
             self.check_ownership();
-            match self.mailbox.next(self.admission()) {
+            match self.next_work() {
                 Work::Notices(notices) => self.resolve(notices),
                 Work::Command(envelope) => {
                     let Some(envelope) = self.command_of(envelope) else { continue };
@@ -79,6 +79,15 @@ impl Incarnation {
         Ok(Turn::Unfinished)
     }
 
+    /// Returns the next piece of work. The commands that have waited for a call or a lookup are
+    /// older than those in the mailbox.
+    fn next_work(&mut self) -> Work {
+        let admission = self.admission();
+        let may_begin = admission == Admission::All && !self.mailbox.is_suspending();
+        let deferred = self.core.as_mut().filter(|_| may_begin).and_then(|it| it.next_deferred());
+        deferred.map_or_else(|| self.mailbox.next(admission), Work::Command)
+    }
+
     fn waiting_turn(&self) -> Turn {
         match self.core {
             None => Turn::Ended,
@@ -111,6 +120,8 @@ impl Incarnation {
         if envelope.options().lease_read {
             core.set_lease(self.mailbox.kind.shared.journal.has_lease(self.mailbox.shard()));
         }
+        let (name, options) = (envelope.handler_name(), envelope.options());
+        let deadline = options.deadline.filter(|_| options.origin.is_none());
         let mut traced = None;
         let has_metadata = !envelope.options().metadata.is_empty();
         if has_metadata {
@@ -133,7 +144,7 @@ impl Incarnation {
         );
         let (decision, unstashed) = span.in_scope(|| {
             tracing::debug!(target: "duractor::command", "handling");
-            let _watched = self.mailbox.watched(Activity::Command(envelope.handler_name()));
+            let _watched = self.mailbox.watched(Activity::Command(name));
             core.command(&self.mailbox.kind.rules, wall, envelope)
         });
         drop(entered);
@@ -147,6 +158,9 @@ impl Incarnation {
             self.mailbox.put_back(unstashed.into_iter());
         }
         let is_step = core.is_held() || self.watch.is_some();
+        if let Some(lookup) = core.take_lookup() {
+            span.in_scope(|| self.look_up(lookup, name, deadline));
+        }
         match decision {
             Decision::Held => {}
             Decision::Submit(draft) => self.submit(draft),

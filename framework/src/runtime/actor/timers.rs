@@ -92,9 +92,14 @@ impl Incarnation {
     }
 
     /// Returns the command to handle for an entry of the mailbox, or `None` for a timer that was
-    /// cancelled while it waited there.
+    /// cancelled while it waited there or that must wait longer.
     pub(super) fn command_of(&mut self, envelope: BoxEnvelope) -> Option<BoxEnvelope> {
         let Some(id) = envelope.fired_timer() else { return Some(envelope) };
+        // The command that the entity waits for may still cancel the timer.
+        if let Some(core) = self.core.as_mut().filter(|core| core.must_defer(&*envelope)) {
+            core.defer(&self.mailbox.kind.rules, envelope);
+            return None;
+        }
         // Both are accepted work, so the mailbox's counts hold for either.
         let command = self.timers().and_then(|timers| timers.take(id));
         if command.is_none() {

@@ -116,6 +116,8 @@ pub(crate) enum Notice {
     Timer,
     /// Saving the snapshot has succeeded or failed.
     Saved,
+    /// A command's lookup has ended or timed out.
+    LookedUp,
 }
 
 /// Which commands an actor can take from its mailbox.

@@ -1,8 +1,13 @@
 //! The settings of an activity, and what its function receives and returns.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    any::Any,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use duractor_journal::EntityId;
+use tokio::sync::SetOnce;
 
 use super::signals::{Interruption, Signals};
 use crate::{entity::erased_effect::BoxError, net::framing::short};
@@ -87,6 +92,41 @@ impl ActivitySettings {
     }
 }
 
+/// Gives an activity's function a clone of `state`, such as an HTTP client, in each attempt.
+///
+/// # Examples
+///
+/// ```
+/// use duractor::activity::{ActivityError, ActivitySettings, Attempt, with_state};
+/// # use duractor::prelude::*;
+/// # #[derive(Clone)] struct Mailer;
+/// # impl Mailer { async fn send(&self, _: &str, _: &str) -> std::io::Result<()> { Ok(()) } }
+///
+/// #[derive(Command)]
+/// #[command(reply = ())]
+/// struct Welcome {
+///     address: String,
+/// }
+///
+/// async fn welcome(mailer: Mailer, to: Welcome, attempt: Attempt) -> Result<(), ActivityError> {
+///     Ok(mailer.send(&to.address, attempt.idempotency_key()).await?)
+/// }
+///
+/// fn register(node: NodeBuilder, mailer: Mailer) -> NodeBuilder {
+///     node.activity(ActivitySettings::default(), with_state(mailer, welcome))
+/// }
+/// ```
+pub fn with_state<S: Clone, A, F>(
+    state: S,
+    run: impl Fn(S, A, Attempt) -> F,
+) -> impl Fn(A, Attempt) -> F {
+    move |input, attempt| run(state.clone(), input, attempt)
+}
+
+/// The running node, once it has started. This layer cannot name its type.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct NodeSlot(pub(crate) Arc<SetOnce<Weak<dyn Any + Send + Sync>>>);
+
 /// One attempt of a call.
 #[derive(Debug, Clone)]
 pub struct Attempt {
@@ -94,6 +134,7 @@ pub struct Attempt {
     pub(super) key: String,
     pub(super) number: u32,
     pub(super) signals: Arc<Signals>,
+    pub(crate) node: NodeSlot,
 }
 
 impl Attempt {

@@ -5,6 +5,9 @@
 //! [registered](crate::NodeBuilder::activity), until it succeeds or fails permanently. The result
 //! returns to the entity as the command [`Finished`].
 //!
+//! A command can also [wait](crate::Effect::wait_for) for its call. The result then returns as
+//! [`Resumed`], whose handler decides the command's reply.
+//!
 //! The function runs at least once, so pass [`Attempt::idempotency_key`] to the outside system.
 //!
 //! # Results that the entity cannot handle
@@ -32,15 +35,16 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, timeout_at};
 
+pub(crate) use self::api::NodeSlot;
 use self::runner::Runner;
 pub use self::{
-    api::{ActivityError, ActivitySettings, Attempt},
+    api::{ActivityError, ActivitySettings, Attempt, with_state},
     signals::Interruption,
 };
-pub use crate::entity::activity_result::{ActivityFailure, Finished};
+pub use crate::entity::activity_result::{ActivityFailure, Finished, Resumed};
 use crate::{
     codec::{catalog::Subject, command::Command},
-    entity::activity_result::SUFFIX,
+    entity::activity_result::activity_of,
     runtime::{
         actor::work::CallHooks,
         error::NodeError,
@@ -79,6 +83,7 @@ impl ActivityService {
 impl Service for ActivityService {
     fn declare(&self, node: &mut Declarations) {
         node.state(self.runners.clone());
+        node.state(NodeSlot::default());
         node.state(CallHooks {
             run: |call| Box::pin(work::run(call)),
             longest_delay: |shared, call| {
@@ -96,8 +101,7 @@ impl Service for ActivityService {
     fn check(&mut self, declared: &Declarations) -> Result<(), NodeError> {
         self.missing = declared.shapes.iter().find_map(|shape| {
             let Subject::Reply { name, .. } = &shape.key.subject else { return None };
-            let activity =
-                name.strip_suffix(SUFFIX).filter(|it| !self.runners.0.contains_key(it))?;
+            let activity = activity_of(name).filter(|it| !self.runners.0.contains_key(it))?;
             Some((shape.key.kind.clone(), activity.to_owned()))
         });
         self.duplicate.map_or(Ok(()), |activity| Err(NodeError::DuplicateActivity { activity }))

@@ -70,9 +70,12 @@ async fn offer_result(work: &CallWork, result: &RawResult) -> Result<(), AskErro
         record_completion(mailbox, ending(work)).await;
         return Ok(());
     }
-    let command = finished(&call.input, result).map_err(AskError::Codec)?;
+    let waiter = call.waiter.as_deref();
+    let command = finished(&call.input, result, waiter.map(|it| &*it.command));
+    let command = command.map_err(AskError::Codec)?;
+    let metadata = waiter.map(|it| Metadata::stored(it.metadata.clone())).unwrap_or_default();
     let mut backoff = BACKOFF;
-    while let Err(error) = offer(mailbox, &ending(work), &command, &Metadata::new()).await {
+    while let Err(error) = offer(mailbox, &ending(work), &command, &metadata).await {
         if mailbox.kind.shared.closed_error().is_some() {
             break;
         }

@@ -19,7 +19,7 @@ use crate::{
         erased_effect::panic_text,
         error::AskError,
         state_machine::image,
-        system_state::{Reserved, is_reserved},
+        system_state::{Reserved, activities::WAITER_LEVEL, is_reserved},
     },
     runtime::{actor::detached, mailbox::EntityRegistry, node_context::NodeContext},
     services::schemas::StoredSchemas,
@@ -114,7 +114,10 @@ impl Preparer {
         let metadata = fields.metadata()?;
         (given.tags, given.metadata) = (tags.is_some(), metadata.is_some());
         if is_reserved(name) {
-            Reserved::decode(name, version, &bytes).map_err(|error| error.to_string())?;
+            let events = Reserved::decode(name, version, &bytes).map_err(|it| it.to_string())?;
+            if let [Reserved::CallAwaited { .. }] = events[..] {
+                self.shared.check_level(WAITER_LEVEL).map_err(|error| error.to_string())?;
+            }
         } else {
             let events = application.decode_event(name, version, &bytes);
             let mut events = events.map_err(|error| error.to_string())?;

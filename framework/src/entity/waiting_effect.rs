@@ -1,0 +1,114 @@
+//! Effects with which a command waits for the outside world before it replies.
+
+use std::{
+    panic::{AssertUnwindSafe, resume_unwind},
+    sync::Arc,
+};
+
+use futures_util::FutureExt;
+use tokio::sync::oneshot;
+
+use crate::{
+    codec::command::Command,
+    entity::{
+        activity_result::Resumed,
+        command_set::check_known,
+        context::Context,
+        effect::{Continuation, Effect, EffectBuilder, Handle, ReplySource},
+        erased_effect::{ErasedEffect, Lookup},
+        error::AskError,
+        event_sourced::EventSourced,
+        system_state::{Call, SystemRequest, activities::Waiter},
+    },
+};
+
+impl<E: EventSourced> EffectBuilder<E> {
+    /// Finishes the effect with a call for which the command waits. The events are committed before
+    /// the call is made. See [`Effect::wait_for`].
+    pub fn wait_for<C: Command, A: Command, R>(mut self, input: A) -> Effect<E, R>
+    where
+        E: Handle<Resumed<C, A>>,
+    {
+        let input = check_known::<E, Resumed<C, A>>()
+            .and_then(|()| Call::for_storage(&input).map_err(AskError::Codec));
+        let call = |input| SystemRequest::Call { key: None, input };
+        let waiter =
+            Waiter { command: C::NAME.to_owned(), is_exclusive: true, ..Waiter::default() };
+        let requests = &mut self.effect.requests;
+        requests.push(input.map_or_else(SystemRequest::Invalid, call));
+        requests.push(SystemRequest::Await(Box::new(waiter)));
+        Effect { effect: self.effect, reply: ReplySource::Elsewhere }
+    }
+}
+
+impl<E: EventSourced, R> Effect<E, R> {
+    /// Calls an [activity](crate::activity), and lets the command `C` wait for the result. The
+    /// entity then handles [`Resumed<C, A>`](Resumed), whose reply goes to the caller of `C`. That
+    /// handler may wait for another call.
+    ///
+    /// The call is as durable as any [other](Self::call), and continues if the caller stops
+    /// waiting. A retry with the same [request id](crate::Ask::request_id) makes no second call and
+    /// gets the same reply, also after a failover. A caller without a request id gets
+    /// [`AskError::Lost`] if the entity moves or restarts in the meantime.
+    ///
+    /// The entity's other commands, reminders and timers wait until the call has ended, and
+    /// transactions conflict with it, so the state does not change. Use
+    /// [`interleave`](Self::interleave) to let them run.
+    ///
+    /// If the entity is deleted in the meantime, the result is dropped, and the caller gets
+    /// [`AskError::AlreadyExecuted`]. While a member of the cluster runs a release without this
+    /// feature, the command fails with [`AskError::Unavailable`].
+    ///
+    /// The compiler infers `C`, unless several commands wait for `A`. Write
+    /// `Effect::wait_for::<Withdraw, _>(input)` in that case.
+    pub fn wait_for<C: Command, A: Command>(input: A) -> Self
+    where
+        E: Handle<Resumed<C, A>>,
+    {
+        Effect::nothing().wait_for::<C, A, R>(input)
+    }
+
+    /// Lets other commands run while this one [waits](Self::wait_for) for its call. The handler of
+    /// [`Resumed`] must then expect another state. Has no effect on a command that does not wait.
+    pub fn interleave(mut self) -> Self {
+        if let Some(waiter) = self.effect.waiter() {
+            waiter.is_exclusive = false;
+        }
+        self
+    }
+
+    /// Runs an async step, and then lets `decide` handle the command with the step's output. The
+    /// attribute [`entity`](macro@crate::entity) does this for a `#[lookup]` parameter.
+    ///
+    /// The step must change nothing. It is not stored, and runs again if the command is retried
+    /// before it has taken effect. The entity's later commands wait for it.
+    ///
+    /// If the step outlasts the caller's timeout, the command has no effect. A command without a
+    /// caller has the entity's [`ask_timeout`](crate::EntitySettings::ask_timeout) instead.
+    /// Transactions and stale reads reject a command that has a lookup.
+    pub fn lookup<F>(
+        step: impl FnOnce(Arc<E>) -> F + Send + 'static,
+        decide: impl FnOnce(&E, &E::State, F::Output, &Context) -> Self + Send + 'static,
+    ) -> Self
+    where
+        F: Future<Output: Send + 'static> + Send + 'static,
+    {
+        let (sender, mut receiver) = oneshot::channel();
+        let lookup: Lookup = Box::new(|entity| {
+            let entity = entity.typed::<E>().clone();
+            let step = AssertUnwindSafe(async move { step(entity).await }).catch_unwind();
+            Box::pin(step.map(|output| drop(sender.send(output))))
+        });
+        let resume = move |entity: &E, state: &E::State, cx: &Context| match receiver.try_recv() {
+            Ok(Ok(output)) => decide(entity, state, output, cx),
+            Ok(Err(panic)) => resume_unwind(panic),
+            Err(_) => {
+                let expired = SystemRequest::Invalid(AskError::Expired { entity: cx.id().clone() });
+                let effect = ErasedEffect { requests: vec![expired], ..ErasedEffect::default() };
+                Self { effect, reply: ReplySource::Elsewhere }
+            }
+        };
+        let effect = ErasedEffect { stash: true, lookup: Some(lookup), ..ErasedEffect::default() };
+        Self { effect, reply: ReplySource::Stashed(Box::new(Continuation(resume))) }
+    }
+}
