@@ -82,11 +82,6 @@ impl ActivityFailure {
 /// An encoded reply, or the reason why there is none.
 pub(crate) type RawResult = Result<Bytes, ActivityFailure>;
 
-/// Returns the name of the command for an activity's result, given the command that waits for it.
-pub(crate) fn result_name(activity: &str, waiter: Option<&str>) -> String {
-    waiter.map_or_else(|| format!("{activity}{SUFFIX}"), |it| format!("{activity}{INFIX}{it}"))
-}
-
 /// Returns the activity whose result a command with this name carries, if any.
 pub(crate) fn activity_of(command: &str) -> Option<&str> {
     command.strip_suffix(SUFFIX).or_else(|| Some(command.split_once(INFIX)?.0))
@@ -98,7 +93,9 @@ pub(crate) fn finished(
     result: &RawResult,
     waiter: Option<&str>,
 ) -> Result<Call, CodecError> {
-    let command = result_name(&input.command, waiter);
+    let name = &input.command;
+    let command =
+        waiter.map_or_else(|| format!("{name}{SUFFIX}"), |it| format!("{name}{INFIX}{it}"));
     match postcard::to_stdvec(&(input.version, &input.payload, result)) {
         Ok(payload) => Ok(Call { command, version: 1, payload: payload.into() }),
         Err(error) => Err(CodecError::Encode { name: command, reason: error.to_string() }),

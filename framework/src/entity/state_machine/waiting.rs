@@ -22,7 +22,6 @@ use super::{
 use crate::{
     codec::CodecError,
     entity::{
-        activity_result::result_name,
         context::Context,
         erased::{DynEntity, DynState},
         erased_effect::{BoxEnvelope, Envelope, ErasedEffect, Options, Sent},
@@ -114,7 +113,7 @@ impl StateMachine {
         }
         let command = wait.ends.as_ref().map_or(envelope.name(), |(_, earlier)| &earlier.command);
         if waiter.command != command {
-            let missing = result_name("the activity", Some(command));
+            let missing = format!("Resumed<{command}, _>");
             let kind = self.context.entity.kind();
             return Err(Halt::Refuse(AskError::unknown_command(kind, &missing)));
         }

@@ -25,6 +25,12 @@ fn held() -> Preparation {
     }
 }
 
+fn waiter(sender: Sender) -> Waiter {
+    let (command, digest) = ("W".into(), Some("d".into()));
+    let metadata = [("k".into(), "v".into())].into();
+    Waiter { command, is_exclusive: true, sender: Some(sender), digest, metadata }
+}
+
 fn settings() -> EntitySettings {
     EntitySettings::default()
 }
@@ -66,11 +72,14 @@ fn event_encodings_are_stable() {
     let attempt = FailedAttempt { revision: 8, error: "e".into(), retry_at: Timestamp(300) };
     let stop = Some(Stop::ByOperator("r".into()));
     let changed = Reserved::CallChanged { number: 7, revision: 8, stop };
+    let sender = Sender::Request(crate::RequestId::new("r").unwrap());
+    let awaited = Reserved::CallAwaited { number: 7, waiter: waiter(sender) };
     golden::<Reserved>(&[
         (&[called], "duractor.call", 1, "01430201700101010101010101010101010101010107"),
         (&[Reserved::CallFailed { number: 7, attempt }], "duractor.call-failed", 1, "080165ac0207"),
         (&[changed], "duractor.call-changed", 1, "070801010172"),
         (&[Reserved::CallEnded { number: 7 }], "duractor.call-ended", 1, "07"),
+        (&[awaited], "duractor.call-awaited", 1, "070157010100017201016401016b0176"),
         (&[Reserved::Deleted { settled: true }], "duractor.deleted", 1, "01"),
         (&[Reserved::StillDeleted {}], "duractor.still-deleted", 1, ""),
         (&[deliver], "duractor.deliver", 1, "01430201700701015401016b0131"),
@@ -103,7 +112,9 @@ fn section_encodings_are_stable() {
     let attempt = FailedAttempt { revision: 8, error: "e".into(), retry_at: Timestamp(300) };
     activities.failed(7, attempt);
     let calls = "0801070101010101010101010101010101010101430201700308ac0201010165010001";
+    let waiters = vec![(7, waiter(Sender::Delivery { from: id("1"), number: 8 }))];
     golden::<Section>(&[
+        (&[Section::Waiters { waiters }], "waiters", 1, "01070157010101016b01310801016401016b0176"),
         (&[activities.section()], "activities", 1, calls),
         (&[Section::Sites { clock }], "sites", 1, "0100010900"),
         (&[Section::Deletion { at: Seq(7), marked: Seq(300) }], "deletion", 1, "07ac02"),

@@ -33,6 +33,8 @@ pub(super) enum Sender {
     /// The `send`s of an entity in one process.
     Sends(usize, u64),
     Deliveries(usize),
+    /// The last retry of this operation.
+    Retry(OpId),
 }
 
 /// What must have become of a command that does not panic.
@@ -41,6 +43,8 @@ pub(super) enum Fate {
     Runs,
     /// It runs, and leaves the entity in this state.
     Replied(State),
+    /// It runs, but the entity is deleted before the call's result arrives.
+    Dropped,
     MayRun,
     Rejected,
 }
@@ -63,14 +67,28 @@ pub(super) fn check(
     // Each operation that ran, with its position and the state after it.
     let mut ran = BTreeMap::new();
     let mut unexplained = BTreeSet::new();
+    let steps = traces.iter().flat_map(|trace| &trace.steps);
+    let resumed = steps.filter_map(|it| match it.command {
+        Handled::Resumed(op) => Some((op, it.state)),
+        _ => None,
+    });
+    let resumed: BTreeMap<_, _> = resumed.collect();
     for (entity, trace) in traces.iter().enumerate() {
         let mut model = Model::new(ops, entity, trace, unattended);
         for (position, step) in trace.steps.iter().enumerate() {
             ensure!(step.state == model.state, "state: {step:?} should see {:?}", model.state);
+            if let Some(op) = model.waiting.iter().find(|op| ops[**op].wait.unwrap().is_exclusive) {
+                let is_own = matches!(step.command, Handled::Resumed(it) if it == *op);
+                ensure!(is_own, "exclusion: {step:?} ran while op {op} waited");
+            }
             let op = match step.command {
                 Handled::Op(op) => op,
                 Handled::Outcome(by, op) => {
-                    model.outcome(by, op)?;
+                    model.outcome(by, op, &resumed)?;
+                    continue;
+                }
+                Handled::Resumed(op) => {
+                    ensure!(model.waiting.remove(&op), "once: op {op} got a result too many");
                     continue;
                 }
             };
@@ -78,6 +96,8 @@ pub(super) fn check(
                 unexplained.insert(op);
             }
             let state = model.run(op, step, &mut sent)?;
+            let state =
+                if ops[op].wait.is_some() { resumed.get(&op).copied() } else { Some(state) };
             ensure!(ran.insert(op, (position, state)).is_none(), "once: op {op} ran twice");
         }
         model.finish()?;
@@ -92,7 +112,8 @@ pub(super) fn check(
             continue;
         };
         ensure!(fate != Fate::Rejected, "once: op {op} was rejected, but ran");
-        ensure!(!matches!(fate, Fate::Replied(it) if it != state), "state: the reply of op {op}");
+        ensure!(!matches!(fate, Fate::Replied(it) if Some(it) != state), "state: op {op}'s reply");
+        ensure!(fate != Fate::Dropped || state.is_none(), "loss: the reply of op {op}");
         let (all, ungated) = latest.entry((sender, ops[op].entity)).or_insert((0, 0));
         // A command passes those in the stash, unless it is a delivery or would be stashed too.
         let passes = !ops[op].is_gated && !matches!(sender, Sender::Deliveries(_));
@@ -128,12 +149,26 @@ struct Model<'a> {
     reminders: BTreeMap<Name, (Timestamp, OpId)>,
     /// For each receiver, the deliveries whose outcomes are awaited.
     awaited: [VecDeque<OpId>; KEYS.len()],
+    /// The operations that wait for their calls.
+    waiting: BTreeSet<OpId>,
 }
 
 impl<'a> Model<'a> {
     fn new(ops: &'a [Op], entity: usize, trace: &'a Trace, unattended: Fate) -> Self {
-        let (state, timers, fired, reminders, awaited) = Default::default();
-        Self { ops, entity, trace, unattended, state, timers, fired, reminders, awaited }
+        let (state, timers, fired, reminders, awaited, waiting) = Default::default();
+        Self { ops, entity, trace, unattended, state, timers, fired, reminders, awaited, waiting }
+    }
+
+    /// Returns how long the entity's lookups and exclusive calls have held back its commands.
+    fn blocked(&self) -> Duration {
+        let blocked = self.trace.steps.windows(2).map(|steps| match steps[0].command {
+            Handled::Op(op) if self.ops[op].wait.is_some_and(|wait| wait.is_exclusive) => {
+                steps[1].at - steps[0].at
+            }
+            Handled::Op(op) => self.ops[op].lookup.unwrap_or_default(),
+            _ => Duration::ZERO,
+        });
+        blocked.sum()
     }
 
     /// Returns whether nothing in an operation itself can delay or prevent it.
@@ -146,6 +181,7 @@ impl<'a> Model<'a> {
         let (ops, at) = (self.ops, step.at);
         self.state = self.state.after(op, self.state.is_closed);
         let mut replied = self.state;
+        self.waiting.extend(ops[op].wait.map(|_| op));
         for action in &ops[op].actions {
             match *action {
                 Action::Close | Action::Open => {
@@ -178,7 +214,7 @@ impl<'a> Model<'a> {
                 Action::Passivate => self.cancel_timers(None, at)?,
                 Action::Delete => {
                     self.cancel_timers(None, at)?;
-                    (self.state, self.reminders, self.awaited) = Default::default();
+                    (self.state, self.reminders, self.awaited, self.waiting) = Default::default();
                 }
             }
         }
@@ -189,7 +225,7 @@ impl<'a> Model<'a> {
     fn cancel_timers(&mut self, name: Option<Name>, now: Instant) -> Result<(), String> {
         let all = self.timers.extract_if(.., |it, _| name.is_none_or(|name| name == *it));
         for (_, timer) in all.collect::<Vec<_>>() {
-            let (op, limit) = (timer.op, timer.due + SLACK);
+            let (op, limit) = (timer.op, timer.due + SLACK + self.blocked());
             // Commands also wait in the mailbox for some time after a restart.
             let mut restarts = self.trace.restarts.iter();
             let is_excused = restarts.any(|&(from, to)| from <= limit && to + SLACK >= timer.set);
@@ -220,10 +256,20 @@ impl<'a> Model<'a> {
         Ok(true)
     }
 
-    /// Handles the outcome of the oldest delivery to a receiver. Only one that panics is abandoned.
-    fn outcome(&mut self, by: usize, replied: Option<OpId>) -> Result<(), String> {
+    /// Handles the outcome of the oldest delivery to a receiver. It has a reply, unless the
+    /// operation panicked or its call's result was dropped.
+    fn outcome(
+        &mut self,
+        by: usize,
+        replied: Option<OpId>,
+        resumed: &BTreeMap<OpId, State>,
+    ) -> Result<(), String> {
         let op = self.awaited[by].pop_front();
-        let expected = op.map(|op| self.ops[op].panic.is_none().then_some(op));
+        let has_reply = |op: &OpId| {
+            self.ops[*op].panic.is_none()
+                && (self.ops[*op].wait.is_none() || resumed.contains_key(op))
+        };
+        let expected = op.map(|op| Some(op).filter(has_reply));
         ensure!(expected == Some(replied), "outcome: {replied:?} for op {op:?}");
         Ok(())
     }
@@ -232,6 +278,7 @@ impl<'a> Model<'a> {
     fn finish(mut self) -> Result<(), String> {
         self.cancel_timers(None, Instant::now())?;
         self.reminders.retain(|_, it| self.ops[it.1].panic.is_none());
+        ensure!(self.waiting.is_empty(), "loss: the results of ops {:?}", self.waiting);
         ensure!(self.reminders.is_empty(), "loss: reminders {:?}", self.reminders);
         ensure!(self.awaited.iter().all(VecDeque::is_empty), "loss: outcomes {:?}", self.awaited);
         Ok(())

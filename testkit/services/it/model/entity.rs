@@ -2,8 +2,11 @@
 
 use std::panic::resume_unwind;
 
-use duractor::{Outcome, Timestamp};
-use tokio::time::Instant;
+use duractor::{
+    Outcome, Timestamp,
+    activity::{ActivityError, Attempt, Resumed},
+};
+use tokio::time::{Instant, sleep};
 
 use super::program::{Action, KEYS, OpId, Panic, Program};
 use crate::common::*;
@@ -32,6 +35,8 @@ commands! {
     /// Replies with its operation and the state after it.
     pub(super) struct Run(pub(super) OpId) -> (OpId, State);
     pub(super) struct Returned(Outcome<Run>) -> ();
+    /// The call for which an operation waits.
+    pub(super) struct Clear(OpId) -> ();
 }
 
 impl From<Outcome<Run>> for Returned {
@@ -69,6 +74,8 @@ pub(super) enum Handled {
     Op(OpId),
     /// The outcome of a delivery to this entity, with the operation that its reply names.
     Outcome(usize, Option<OpId>),
+    /// The result of the call for which this operation waits.
+    Resumed(OpId),
 }
 
 /// What happened to one entity.
@@ -82,6 +89,8 @@ pub(super) struct Trace {
 pub(super) struct Shared {
     pub(super) program: Program,
     pub(super) traces: Mutex<[Trace; KEYS.len()]>,
+    /// The operation of each idempotency key that the outside system has seen.
+    pub(super) calls: Mutex<BTreeMap<String, OpId>>,
     processes: AtomicU64,
 }
 
@@ -89,8 +98,19 @@ impl Shared {
     pub(super) fn of(world: &World) -> Arc<Self> {
         world.shared("model", || {
             let program = Program::generate(world.seed());
-            Arc::new(Self { program, traces: Mutex::default(), processes: AtomicU64::new(0) })
+            let (traces, calls, processes) = Default::default();
+            Arc::new(Self { program, traces, calls, processes })
         })
+    }
+
+    pub(super) async fn clear(
+        self: Arc<Self>,
+        Clear(op): Clear,
+        attempt: Attempt,
+    ) -> Result<(), ActivityError> {
+        self.calls.lock().unwrap().insert(attempt.idempotency_key().to_owned(), op);
+        sleep(self.program.ops[op].wait.unwrap().takes).await;
+        Ok(())
     }
 
     /// Records that an entity may have restarted at any time since `since`.
@@ -132,7 +152,7 @@ impl EventSourced for Machine {
     const KIND: &'static str = "machine";
     type State = State;
     type Event = Done;
-    type Commands = (Run, Returned);
+    type Commands = (Run, Returned, Resumed<Run, Clear>);
 
     fn apply(state: &mut State, event: &Done) {
         match *event {
@@ -145,12 +165,34 @@ impl EventSourced for Machine {
     fn settings(&self) -> EntitySettings {
         // Few attempts keep the runs short. Callers would notice a restart delay after a panic.
         let settings = EntitySettings::default().snapshot_every(16).delivery_attempts(4);
-        settings.restart_backoff(secs(1), secs(10))
+        let settings = settings.restart_backoff(secs(1), secs(10));
+        if self.shared.program.is_cramped { settings.outbox(2) } else { settings }
     }
 }
 
 impl Handle<Run> for Machine {
     fn handle(&self, state: &State, Run(id): Run, cx: &Context) -> Effect<Self, (OpId, State)> {
+        let Some(takes) = self.shared.program.ops[id].lookup else {
+            return self.run(state, id, cx);
+        };
+        Effect::lookup(move |_| sleep(takes), move |it: &Self, state, (), cx| it.run(state, id, cx))
+    }
+}
+
+impl Handle<Resumed<Run, Clear>> for Machine {
+    fn handle(
+        &self,
+        state: &State,
+        Resumed { input: Clear(op), .. }: Resumed<Run, Clear>,
+        cx: &Context,
+    ) -> Effect<Self, (OpId, State)> {
+        self.record(Handled::Resumed(op), *state, cx);
+        Self::persist(Done::Noted).reply(move |it| (op, *it))
+    }
+}
+
+impl Machine {
+    fn run(&self, state: &State, id: OpId, cx: &Context) -> Effect<Self, (OpId, State)> {
         let ops = &self.shared.program.ops;
         let op = &ops[id];
         if op.is_gated && state.is_closed {
@@ -165,7 +207,12 @@ impl Handle<Run> for Machine {
         self.record(Handled::Op(id), *state, cx);
         let has = |action| op.actions.contains(&action);
         let is_closed = has(Action::Close) || state.is_closed && !has(Action::Open);
-        let effect = Self::persist(Done::Ran { op: id, is_closed }).reply(move |it| (id, *it));
+        let effect = Self::persist(Done::Ran { op: id, is_closed });
+        let effect = match op.wait {
+            None => effect.reply(move |it| (id, *it)),
+            Some(wait) if wait.is_exclusive => effect.wait_for(Clear(id)),
+            Some(_) => effect.wait_for(Clear(id)).interleave(),
+        };
         let key = |op: OpId| KEYS[ops[op].entity];
         op.actions.iter().fold(effect, |effect, action| match *action {
             Action::Close => effect,

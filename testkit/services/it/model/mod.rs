@@ -2,16 +2,20 @@
 //! sequential model.
 //!
 //! Three nodes and a client send the commands while shards are handed over. In one seed of four, a
-//! node also loses power, and only then may a `tell` or a `send` be lost. `SIM_SEEDS` sets the
-//! number of seeds, and `SIM_SEED` replays one.
+//! node also loses power, and in one of eight a backup is restored. Only then, or if the outboxes
+//! are full, may a `tell` or a `send` be lost. `SIM_SEEDS` sets the number of seeds, and `SIM_SEED`
+//! replays one.
 
 mod check;
 mod entity;
 mod program;
 
-use duractor::Client;
+use duractor::{
+    Client, RequestId,
+    activity::{ActivitySettings, with_state},
+};
 use duractor_testkit::sim::Check;
-use futures_util::future::{join, join_all};
+use futures_util::future::{OptionFuture, join, join_all, join3};
 use tokio::time::{Instant, sleep};
 
 use self::{
@@ -26,7 +30,10 @@ const SHARDS: u16 = 2;
 const STASH_PATIENCE: Duration = millis(300);
 
 fn sim() -> Sim {
-    let sim = Sim::new(|node, world: &World| node.register(Machine::new(world)));
+    let sim = Sim::new(|node, world: &World| {
+        let clear = with_state(Shared::of(world), Shared::clear);
+        node.register(Machine::new(world)).activity(ActivitySettings::default(), clear)
+    });
     // The model takes the place of this check, which would call the recording handlers again.
     sim.shards(SHARDS).without(Check::Linearizable)
 }
@@ -34,14 +41,29 @@ fn sim() -> Sim {
 async fn script(world: World) -> Result<(), String> {
     let shared = Shared::of(&world);
     let crashes = world.seed() % 4 == 3;
-    let unattended = if crashes { Fate::MayRun } else { Fate::Runs };
+    let restores = world.seed() % 8 == 5;
+    let may_lose = crashes || restores || shared.program.is_cramped;
+    let unattended = if may_lose { Fate::MayRun } else { Fate::Runs };
     world.cluster(1).unwrap().rebalance_pause("a test").await.unwrap();
     let client = world.connect_client().await.unwrap();
     let run = Callers { world: &world, shared: &shared, client: &client, unattended };
     let callers = join_all((0..CALLERS).map(|caller| run.call_all(caller)));
-    let (sent, ()) = join(callers, disturb(&world, &shared, crashes)).await;
+    let back_up = OptionFuture::from(restores.then_some(async {
+        sleep(millis(world.rng().below(500))).await;
+        (Instant::now(), world.back_up().await)
+    }));
+    let (sent, (), backup) = join3(callers, disturb(&world, &shared, crashes), back_up).await;
     client.shutdown().await;
-    let mut sent: Vec<_> = sent.into_iter().flatten().collect();
+    let kept = |(sent, ended): (Sent, Instant)| match &backup {
+        Some((began, _)) if ended >= *began => Sent { fate: Fate::MayRun, ..sent },
+        _ => sent,
+    };
+    let mut sent: Vec<_> = sent.into_iter().flatten().map(kept).collect();
+    if let Some((began, backup)) = &backup {
+        world.restore(backup).await;
+        (0..KEYS.len()).for_each(|entity| shared.restarted(entity, *began));
+    }
+    run.retry_all(&mut sent).await;
 
     world.advance_wall_clock(2 * DISTANT);
     await_idle(&world, &shared).await;
@@ -55,6 +77,13 @@ async fn script(world: World) -> Result<(), String> {
     for step in traces.iter().flat_map(|trace| &trace.steps) {
         world.trace(step.describe(&shared.program, Instant::now() - world.elapsed()));
     }
+    // A restore can lose a call, and the retry then makes another.
+    let mut called = BTreeSet::new();
+    if let Some(op) = shared.calls.lock().unwrap().values().find(|op| !called.insert(**op))
+        && !restores
+    {
+        return Err(format!("once: op {op} made a second call"));
+    }
     check(&shared.program.ops, &*traces, sent, unattended)
 }
 
@@ -66,30 +95,75 @@ struct Callers<'a> {
 }
 
 impl Callers<'_> {
-    /// Makes one caller's calls, and returns what the results imply.
-    async fn call_all(&self, caller: usize) -> Vec<Sent> {
+    /// Makes one caller's calls, and returns what each result implies and when it arrived.
+    async fn call_all(&self, caller: usize) -> Vec<(Sent, Instant)> {
         let mut sent = Vec::new();
         for call in &self.shared.program.calls[caller] {
             if !call.pause.is_zero() {
                 sleep(call.pause).await;
             }
-            let op = &self.shared.program.ops[call.op];
-            let fate = match self.call(caller as u32, call).await {
-                Ok(Some((_, state))) => Fate::Replied(state),
-                Ok(None) => self.unattended,
-                Err(error) => {
-                    self.world.trace(format!("op {}: {error}", call.op));
-                    let is_own_fault = call.is_ask && (op.is_gated || op.panic.is_some());
-                    if !is_own_fault && self.unattended == Fate::Runs {
-                        self.world.fail(format!("service: op {} failed: {error}", call.op));
+            let fate = self.fate(caller as u32, call);
+            let fate = if self.is_retried(call) {
+                // An impatient caller retries while the first attempt still waits.
+                let retry = async {
+                    sleep(millis(20)).await;
+                    self.fate(caller as u32, call).await
+                };
+                match join(fate, retry).await {
+                    (Fate::Rejected | Fate::MayRun, Fate::Rejected) => Fate::MayRun,
+                    (fate, Fate::Rejected | Fate::MayRun)
+                    | (Fate::Rejected | Fate::MayRun, fate) => fate,
+                    (first, second) => {
+                        assert_eq!(first, second, "the replies to op {}", call.op);
+                        first
                     }
-                    let is_known = error.commit_status() == CommitStatus::None;
-                    if is_known { Fate::Rejected } else { Fate::MayRun }
                 }
+            } else {
+                fate.await
             };
-            sent.push(Sent { sender: Sender::Caller(caller), op: call.op, fate });
+            sent.push((Sent { sender: Sender::Caller(caller), op: call.op, fate }, Instant::now()));
         }
         sent
+    }
+
+    /// Returns whether a call has a request id.
+    fn is_retried(&self, call: &Call) -> bool {
+        call.is_ask && self.shared.program.ops[call.op].wait.is_some()
+    }
+
+    /// Retries each call with a request id once more, and then opens the gates.
+    async fn retry_all(&self, sent: &mut Vec<Sent>) {
+        let program = &self.shared.program;
+        for call in program.calls.iter().flatten().filter(|call| self.is_retried(call)) {
+            // If it has not run yet, it now runs after its caller's later commands.
+            sent.retain(|it| it.op != call.op || matches!(it.fate, Fate::Replied(_)));
+            let fate = self.fate(1, call).await;
+            let fate = if fate == Fate::Rejected { Fate::MayRun } else { fate };
+            sent.push(Sent { sender: Sender::Retry(call.op), op: call.op, fate });
+        }
+        for (key, &op) in KEYS.iter().zip(&program.openers) {
+            self.world.ask::<Machine, _>(*key, Run(op)).await.unwrap();
+            sent.push(Sent { sender: Sender::Retry(op), op, fate: Fate::Runs });
+        }
+    }
+
+    /// Makes one call, and returns what its result implies.
+    async fn fate(&self, node: u32, call: &Call) -> Fate {
+        let op = &self.shared.program.ops[call.op];
+        match self.call(node, call).await {
+            Ok(Some((_, state))) => Fate::Replied(state),
+            Ok(None) => self.unattended,
+            Err(error) if error.to_string().contains("no longer has its reply") => Fate::Dropped,
+            Err(error) => {
+                self.world.trace(format!("op {}: {error}", call.op));
+                let is_own_fault = call.is_ask && (op.is_gated || op.panic.is_some());
+                if !is_own_fault && self.unattended == Fate::Runs {
+                    self.world.fail(format!("service: op {} failed: {error}", call.op));
+                }
+                let is_known = error.commit_status() == CommitStatus::None;
+                if is_known { Fate::Rejected } else { Fate::MayRun }
+            }
+        }
     }
 
     /// Sends a command through a node, or through the client if `node` is 0.
@@ -100,8 +174,12 @@ impl Callers<'_> {
         macro_rules! send {
             ($via:expr) => {{
                 let entity = $via.entity::<Machine>(KEYS[op.entity])?;
+                let ask = entity.ask(Run(call.op)).timeout(timeout);
                 match call.is_ask {
-                    true => entity.ask(Run(call.op)).timeout(timeout).await.map(Some),
+                    true if self.is_retried(call) => {
+                        ask.request_id(RequestId::new(&call.op.to_string())?).await.map(Some)
+                    }
+                    true => ask.await.map(Some),
                     false => entity.tell(Run(call.op)).map(|()| None),
                 }
             }};
@@ -150,7 +228,7 @@ async fn await_idle(world: &World, shared: &Shared) {
             if work.reminders.iter().any(|it| it.due.since(world.now()) > DISTANT / 2) {
                 world.advance_wall_clock(2 * DISTANT);
             }
-            if !work.deliveries.is_empty() || !work.reminders.is_empty() {
+            if !work.deliveries.is_empty() || !work.reminders.is_empty() || !work.calls.is_empty() {
                 return false;
             }
         }
@@ -161,7 +239,7 @@ async fn await_idle(world: &World, shared: &Shared) {
 
 #[test]
 fn programs_behave_as_the_model() {
-    sim().seeds(4).test("model::programs_behave_as_the_model", script);
+    sim().seeds(6).test("model::programs_behave_as_the_model", script);
 }
 
 /// Cause: a reminder fired while one that was due earlier still waited for its commit. Consequence:
@@ -189,6 +267,7 @@ mod slow {
             (Defect::PoisonDelaysOthers, "service:"),
             (Defect::TellOvertakes, "order:"),
             (Defect::EndDecidedAtCommit, "timer:"),
+            (Defect::RetryCallsAgain, "a second call"),
         ] {
             let planted = async |world| {
                 plant_defect(Some(bug));

@@ -22,6 +22,16 @@ pub(super) struct Op {
     pub(super) is_gated: bool,
     pub(super) panic: Option<Panic>,
     pub(super) actions: Vec<Action>,
+    /// The duration of the lookup before the handler.
+    pub(super) lookup: Option<Duration>,
+    pub(super) wait: Option<Wait>,
+}
+
+/// A call for which a command waits. Its result writes another event, and decides the reply.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Wait {
+    pub(super) takes: Duration,
+    pub(super) is_exclusive: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -60,9 +70,14 @@ pub(super) struct Program {
     pub(super) calls: Vec<Vec<Call>>,
     /// For each entity, an operation without actions that is sent after all the others have ended.
     pub(super) probes: Vec<OpId>,
+    /// For each entity, an operation that opens its gate after the last retries.
+    pub(super) openers: Vec<OpId>,
+    /// Whether the outboxes are so small that they reject commands.
+    pub(super) is_cramped: bool,
 }
 
 impl Program {
+    /// Generates a program. Those of odd seeds also have calls and lookups.
     pub(super) fn generate(seed: u64) -> Self {
         let mut rng = Rng::new(seed);
         // Each program leaves out some features, so that the others have more effect.
@@ -71,7 +86,11 @@ impl Program {
         let mut generator = Generator { rng, ops: Vec::new(), gating, panics, endings };
         let calls = (0..CALLERS).map(|_| generator.calls()).collect();
         let probes = (0..KEYS.len()).map(|entity| generator.add(Op { entity, ..Op::default() }));
-        Self { probes: probes.collect(), calls, ops: generator.ops }
+        let probes = probes.collect();
+        let has_waits = seed % 2 == 1;
+        let openers = if has_waits { generator.add_waits() } else { Vec::new() };
+        let is_cramped = has_waits && generator.rng.chance(0.25);
+        Self { probes, openers, is_cramped, calls, ops: generator.ops }
     }
 }
 
@@ -87,6 +106,19 @@ impl Generator {
     fn add(&mut self, op: Op) -> OpId {
         self.ops.push(op);
         self.ops.len() - 1
+    }
+
+    /// Lets some operations wait for a call or a lookup, and returns the openers.
+    fn add_waits(&mut self) -> Vec<OpId> {
+        let rng = &mut self.rng;
+        let exclusive = rng.below(3) as f64 / 2.0;
+        for op in self.ops.iter_mut().rev().skip(KEYS.len()) {
+            let wait = Wait { takes: millis(rng.below(60)), is_exclusive: rng.chance(exclusive) };
+            op.wait = (op.panic.is_none() && rng.chance(0.2)).then_some(wait);
+            op.lookup = rng.chance(0.05).then(|| millis(rng.below(20)));
+        }
+        let opener = |entity| Op { entity, actions: vec![Action::Open], ..Op::default() };
+        (0..KEYS.len()).map(|entity| self.add(opener(entity))).collect()
     }
 
     /// Generates bursts of commands for one entity each, so that the entity pipelines them.
@@ -127,7 +159,7 @@ impl Generator {
         if self.rng.chance(self.endings) {
             actions.push(if self.rng.chance(0.7) { Action::Passivate } else { Action::Delete });
         }
-        self.add(Op { entity, is_gated, panic, actions })
+        self.add(Op { entity, is_gated, panic, actions, ..Op::default() })
     }
 
     fn action(&mut self, entity: usize, depth: u32) -> Action {

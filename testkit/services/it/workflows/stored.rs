@@ -1,15 +1,12 @@
 //! Stored histories, and the idempotency keys of runs that a restore has set back.
 
-use duractor::{
-    cluster::event::{ClusterEvent, state_entity},
-    testing::{from_hex, is_reserved, records},
-};
-use duractor_journal::{AppendBatch, NewEvent};
+use duractor::testing::{from_hex, is_reserved, records};
 
 use super::{
     steps::{ask, builder, output},
     *,
 };
+use crate::levels::with_member_at;
 
 type Record = <Run<Job> as EventSourced>::Event;
 /// The name and the payload of an event.
@@ -191,32 +188,6 @@ fn released_history_keeps_the_answers_of_its_patches() {
     let (patch, note) = (("step-began", "00010401780000"), ("signalled", "01044e6f7465010701"));
     assert_eq!(resume(unhex(&[OLD_START, note])).0.inputs(), [30]);
     assert_eq!(resume(unhex(&[OLD_START, patch, note])).0.inputs(), [60]);
-}
-
-/// Stops node 3, records that it has a level, and returns the leader.
-async fn with_member_at(world: &World, level: u16) -> Arc<Node> {
-    world.shut_down(3).await;
-    // Let the node's last report expire, because it would count instead.
-    world.advance(secs(5)).await;
-    let mut nodes = [1, 2].into_iter().filter_map(|node| world.node(node));
-    let leader = nodes.find(|node| node.leader().is_leader()).unwrap();
-    let state = leader.cluster().unwrap().state();
-    let member = *state.members.keys().find(|member| member.node == NodeId(3)).unwrap();
-    let (roles, zone, rack, version, reason) = Default::default();
-    let weight = 100;
-    let event =
-        ClusterEvent::Described { member, roles, zone, rack, version, weight, level, reason };
-    let batch = AppendBatch {
-        entity: state_entity(1).unwrap(),
-        epoch: leader.site_runtime().confirm(ShardId(0)).await.unwrap(),
-        expected_seq: Seq(state.revision),
-        timestamp: world.now(),
-        request: None,
-        events: vec![NewEvent::new(event.schema().name, 1, event.encode().unwrap())],
-    };
-    leader.journal().append(batch).await.unwrap();
-    world.advance(secs(2)).await;
-    leader
 }
 
 #[test]
