@@ -39,7 +39,7 @@ use crate::{
 /// ```
 #[diagnostic::on_unimplemented(
     message = "`{Self}` does not handle `{C}`",
-    label = "add `impl Handle<{C}> for {Self}`"
+    label = "add a `#[handle]` method that takes it, or `impl Handle<{C}> for {Self}`"
 )]
 pub trait Handle<C: Command>: EventSourced {
     /// Decides what the command does.

@@ -33,7 +33,6 @@ use crate::{
         supervisor::{Root, keep, start_root, start_supervisor},
         wakeups::{WakeupIndex, Wakeups, empty_index_epoch, run_wakeups},
     },
-    services::activity::{Attempt, NodeSlot},
     sharding::router::Host,
     support::task::{AbortOnDrop, spawn},
 };
@@ -198,33 +197,18 @@ pub(super) async fn assemble(
 
 /// The root actor's own handle of its node. The node's kinds and services live as long as it runs,
 /// whichever handles the application keeps.
-struct Running(Node);
+pub(super) struct Running(pub(super) Node);
 
 impl Running {
     fn keep(node: Node) -> Result<(), NodeError> {
         let (root, running) = (node.root.clone(), Arc::new(Self(node)));
         // This is set only here.
-        let _ = running.0.shared.state::<NodeSlot>().0.set(Arc::downgrade(&running) as _);
+        let _ = running.0.shared.node.set(Arc::downgrade(&running) as _);
         let hold = async move {
             let _running = running;
             pending::<()>().await;
         };
         keep(&root, AbortOnDrop::new(&spawn(Box::pin(hold))))
-    }
-}
-
-impl Attempt {
-    /// Returns the node that runs this attempt, to send commands or run queries. This waits only
-    /// while the node is starting.
-    ///
-    /// [`Node::entity`] addresses the default tenant. For the caller's tenant, pass
-    /// `Tenant::of(attempt.entity())` to [`Node::tenant`].
-    pub async fn node(&self) -> Node {
-        match self.node.0.wait().await.upgrade().and_then(|it| it.downcast::<Running>().ok()) {
-            Some(running) => running.0.clone(),
-            // The node has stopped, and is about to drop the attempt.
-            None => pending().await,
-        }
     }
 }
 

@@ -22,7 +22,7 @@ use futures_util::future::BoxFuture;
 use ractor::{ActorCell, ActorId, ActorRef};
 use tokio::{
     runtime::Handle,
-    sync::{Notify, Semaphore, mpsc, oneshot},
+    sync::{Notify, Semaphore, SetOnce, mpsc, oneshot},
     time::Instant,
 };
 
@@ -75,6 +75,9 @@ pub(crate) const CLAIM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The cluster level at which every member can read the keys of named tenants.
 pub(crate) const TENANT_LEVEL: u16 = 5;
+
+/// A handle of the running node, whose type this layer cannot name.
+pub(crate) type NodeSlot = Arc<SetOnce<Weak<dyn Any + Send + Sync>>>;
 
 /// Returns the error for a command that timed out waiting for the claim.
 pub(crate) fn not_claimed(shard: ShardId) -> AskError {
@@ -316,6 +319,8 @@ pub(crate) struct NodeContext {
     pub(crate) wakeups: OnceLock<Arc<dyn WakeupScheduler>>,
     /// The hooks that the cluster calls, kept alive for as long as the node runs.
     pub(crate) handoff_hooks: OnceLock<Arc<dyn HandoffHooks>>,
+    /// The running node, once it has started.
+    pub(crate) node: NodeSlot,
     /// Whether members run different releases, so that one may decode what another cannot.
     pub(crate) mixed_versions: AtomicBool,
     /// The highest level that every member supports.
@@ -390,6 +395,7 @@ impl NodeContext {
             host: OnceLock::new(),
             wakeups: OnceLock::new(),
             handoff_hooks: OnceLock::new(),
+            node: NodeSlot::default(),
             mixed_versions: AtomicBool::new(false),
             level: AtomicU16::new(LEVEL),
             tracer,

@@ -1,7 +1,7 @@
 //! What a handler's return type says about its reply.
 
 use proc_macro2::TokenStream;
-use quote::quote_spanned;
+use quote::{ToTokens, quote_spanned};
 use syn::{Error, Result, ReturnType, Type, parse_quote, spanned::Spanned};
 
 use super::types::{Types, arguments, is_named, text, with_first_argument};
@@ -47,7 +47,9 @@ impl Reply {
             return Err(Error::new_spanned(value, text));
         }
         let ty = if rejects { with_first_argument(&returned, value) } else { value.clone() };
-        if ["anyhow::", "eyre::", "Box<dyn", "BoxError"].iter().any(|it| text(&ty).contains(it)) {
+        let written = ty.to_token_stream().to_string();
+        let mut words = written.split(|it: char| !it.is_alphanumeric() && it != '_');
+        if rejects && words.any(|word| ["anyhow", "eyre", "dyn"].contains(&word)) {
             let text = "the error is stored and sent to other nodes; use your own error type, \
                         with `#[derive(Serialize, Deserialize)]`";
             return Err(Error::new_spanned(&returned, text));

@@ -444,7 +444,7 @@ impl StateMachine {
             return (self.step(rules, now, envelope), self.take_unstashed());
         }
         if let Some(number) = self.awaited_call(&*envelope) {
-            return (self.join_call(number, envelope), unstashed);
+            return (self.join_call(rules, number, envelope), unstashed);
         }
         if let Some(what) = self.reply_without_handler(rules, now, &mut envelope) {
             return (self.reply(what, envelope), unstashed);
@@ -582,7 +582,7 @@ impl StateMachine {
         if !effect.after.timers.is_empty() && !is_accepted {
             self.check_timers(&effect.after.timers, rules.settings.timers)?;
         }
-        let mut wait = self.plan_wait(envelope, &mut effect)?;
+        let mut wait = self.plan_wait(rules, envelope, &mut effect)?;
         // A stashed command has not been executed yet, and one that waits has no reply yet.
         let origin = envelope.options().origin.clone();
         let origin = origin.filter(|it| !effect.stash && !(wait.begins && it.wants_reply()));

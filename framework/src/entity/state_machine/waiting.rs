@@ -93,6 +93,7 @@ impl StateMachine {
     /// Completes the record of a command that waits, and finds the command that this one answers.
     pub(super) fn plan_wait(
         &self,
+        rules: &Rules,
         envelope: &dyn Envelope,
         effect: &mut ErasedEffect,
     ) -> Result<Wait, Halt> {
@@ -111,6 +112,7 @@ impl StateMachine {
         if self.context.level < WAITER_LEVEL {
             return Err(Halt::Refuse(AskError::needs_level(WAITER_LEVEL, self.context.level)));
         }
+        self.check_room_to_wait(rules, envelope)?;
         let command = wait.ends.as_ref().map_or(envelope.name(), |(_, earlier)| &earlier.command);
         if waiter.command != command {
             let missing = format!("Resumed<{command}, _>");
@@ -152,7 +154,12 @@ impl StateMachine {
     }
 
     /// Lets a retry wait for the call of an earlier attempt.
-    pub(super) fn join_call(&mut self, number: u64, envelope: BoxEnvelope) -> Decision {
+    pub(super) fn join_call(
+        &mut self,
+        rules: &Rules,
+        number: u64,
+        envelope: BoxEnvelope,
+    ) -> Decision {
         let digest = envelope.options().metadata.request_digest();
         let is_other = |waiter: &Waiter| {
             waiter.command != envelope.name()
@@ -163,8 +170,7 @@ impl StateMachine {
             let error = reused_id(envelope.name());
             return self.reject(envelope, error);
         }
-        self.stash.get_or_insert_default().push(envelope, rank_of_call(number));
-        Decision::Held
+        self.set_aside(rules, envelope, rank_of_call(number))
     }
 
     /// Returns the completion of a delivery that has waited, still without its reply.
@@ -238,16 +244,29 @@ impl StateMachine {
 
     /// Sets such a command aside.
     pub(crate) fn defer(&mut self, rules: &Rules, envelope: BoxEnvelope) -> Decision {
-        let stash = self.stash.get_or_insert_default();
-        let waiting = stash.from_callers;
-        // An operator's command that ends the call must still fit in the mailbox.
-        let is_ask = !envelope.is_accepted_work() && !envelope.options().is_tell;
-        if is_ask && waiting + 1 >= rules.settings.mailbox {
-            let entity = self.context.entity.clone();
-            return self.reject(envelope, AskError::Busy { entity, waiting });
+        self.set_aside(rules, envelope, DEFERRED)
+    }
+
+    fn set_aside(&mut self, rules: &Rules, envelope: BoxEnvelope, rank: u64) -> Decision {
+        if let Err(halt) = self.check_room_to_wait(rules, &*envelope) {
+            return self.halt(envelope, halt);
         }
-        stash.push(envelope, DEFERRED);
+        self.stash.get_or_insert_default().push(envelope, rank);
         Decision::Held
+    }
+
+    /// Rejects an ask that would wait in the mailbox's last place. An operator's command that ends
+    /// the call must still fit.
+    fn check_room_to_wait(&self, rules: &Rules, envelope: &dyn Envelope) -> Result<(), Halt> {
+        let waiting = self.stash.as_ref().map_or(0, |stash| stash.from_callers);
+        let is_ask = !envelope.is_accepted_work() && !envelope.options().is_tell;
+        if is_ask && waiting > 0 && waiting + 1 >= rules.settings.mailbox {
+            return Err(Halt::Refuse(AskError::Busy {
+                entity: self.context.entity.clone(),
+                waiting,
+            }));
+        }
+        Ok(())
     }
 
     /// Takes the oldest command that no longer has to wait.

@@ -1,16 +1,13 @@
 //! The settings of an activity, and what its function receives and returns.
 
-use std::{
-    any::Any,
-    sync::{Arc, Weak},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use duractor_journal::EntityId;
-use tokio::sync::SetOnce;
 
 use super::signals::{Interruption, Signals};
-use crate::{entity::erased_effect::BoxError, net::framing::short};
+use crate::{
+    entity::erased_effect::BoxError, net::framing::short, runtime::node_context::NodeSlot,
+};
 
 /// How a node runs the calls to one activity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -122,10 +119,6 @@ pub fn with_state<S: Clone, A, F>(
 ) -> impl Fn(A, Attempt) -> F {
     move |input, attempt| run(state.clone(), input, attempt)
 }
-
-/// The running node, once it has started. This layer cannot name its type.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct NodeSlot(pub(crate) Arc<SetOnce<Weak<dyn Any + Send + Sync>>>);
 
 /// One attempt of a call.
 #[derive(Debug, Clone)]

@@ -35,7 +35,6 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, timeout_at};
 
-pub(crate) use self::api::NodeSlot;
 use self::runner::Runner;
 pub use self::{
     api::{ActivityError, ActivitySettings, Attempt, with_state},
@@ -83,7 +82,6 @@ impl ActivityService {
 impl Service for ActivityService {
     fn declare(&self, node: &mut Declarations) {
         node.state(self.runners.clone());
-        node.state(NodeSlot::default());
         node.state(CallHooks {
             run: |call| Box::pin(work::run(call)),
             longest_delay: |shared, call| {

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::{
     Runners,
-    api::{ActivityError, ActivitySettings, Attempt, NodeSlot},
+    api::{ActivityError, ActivitySettings, Attempt},
     report::{last_rejection, report, stopped},
     runner::Runner,
     signals::{Interruption, Signals},
@@ -95,7 +95,7 @@ async fn attempt(runner: &Runner, work: &CallWork) -> Option<Result<RawResult, S
     let mut key = call.key;
     key[0] ^= if planted!(KeyPerAttempt) { number as u8 } else { 0 };
     let (entity, signals) = (mailbox.id.clone(), Arc::new(Signals::default()));
-    let node = mailbox.kind.shared.state::<NodeSlot>().clone();
+    let node = mailbox.kind.shared.node.clone();
     let attempt = Attempt { entity, key: uuid(key), number, signals: signals.clone(), node };
     let error = match runner.attempt(&call.input, attempt, control).await {
         Ok(result) => return Some(Ok(result)),

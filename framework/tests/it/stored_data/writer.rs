@@ -15,7 +15,7 @@ use super::{
         SHARDS, StartWork, TIMEOUT, digest, request_id,
     },
     archive, assert_has_sealed_and_active_files, coordinators, member_dir, pairs, shut_down, until,
-    work,
+    waiters, work,
 };
 
 #[tokio::test]
@@ -33,6 +33,7 @@ async fn write_fixture() {
     save(format!("{prefix}-mirror.bin"), pairs::write_mirror).await;
     save(format!("{prefix}-witness.bin"), pairs::write_witness).await;
     save(format!("{prefix}-coordinators.bin"), coordinators::write).await;
+    save(format!("{prefix}-waiters.bin"), waiters::write).await;
 }
 
 /// Writes a fixture, unless its file has contents already.

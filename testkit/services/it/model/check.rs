@@ -69,7 +69,7 @@ pub(super) fn check(
     let mut unexplained = BTreeSet::new();
     let steps = traces.iter().flat_map(|trace| &trace.steps);
     let resumed = steps.filter_map(|it| match it.command {
-        Handled::Resumed(op) => Some((op, it.state)),
+        Handled::Resumed(op) => Some((op, it.state.noted())),
         _ => None,
     });
     let resumed: BTreeMap<_, _> = resumed.collect();
@@ -85,10 +85,12 @@ pub(super) fn check(
                 Handled::Op(op) => op,
                 Handled::Outcome(by, op) => {
                     model.outcome(by, op, &resumed)?;
+                    model.state = model.state.noted();
                     continue;
                 }
                 Handled::Resumed(op) => {
                     ensure!(model.waiting.remove(&op), "once: op {op} got a result too many");
+                    model.state = model.state.noted();
                     continue;
                 }
             };

@@ -15,12 +15,19 @@ use crate::common::*;
 pub(super) struct State {
     /// A hash of the operations since the last deletion, in their order.
     digest: u64,
+    /// The number of events since then.
+    events: u64,
     pub(super) is_closed: bool,
 }
 
 impl State {
     pub(super) fn after(self, op: OpId, is_closed: bool) -> Self {
-        Self { digest: self.digest.wrapping_mul(1_000_003).wrapping_add(op as u64 + 1), is_closed }
+        let digest = self.digest.wrapping_mul(1_000_003).wrapping_add(op as u64 + 1);
+        Self { digest, is_closed, ..self.noted() }
+    }
+
+    pub(super) fn noted(self) -> Self {
+        Self { events: self.events + 1, ..self }
     }
 }
 
@@ -84,6 +91,8 @@ pub(super) struct Trace {
     pub(super) steps: Vec<Step>,
     /// The periods in which the entity may have lost its timers: moves and crashes.
     pub(super) restarts: Vec<(Instant, Instant)>,
+    /// Whether a restore may have undone the last steps.
+    pub(super) is_restored: bool,
 }
 
 pub(super) struct Shared {
@@ -122,20 +131,41 @@ impl Shared {
 pub(super) struct Machine {
     shared: Arc<Shared>,
     process: u64,
+    /// The handler's last decision and its entity, until the effect is accepted.
+    decided: Mutex<Option<(usize, Step)>>,
 }
 
 impl Machine {
     pub(super) fn new(world: &World) -> Self {
         let shared = Shared::of(world);
-        Self { process: shared.processes.fetch_add(1, Ordering::Relaxed), shared }
+        Self {
+            process: shared.processes.fetch_add(1, Ordering::Relaxed),
+            shared,
+            decided: Mutex::default(),
+        }
     }
 
     fn record(&self, command: Handled, state: State, cx: &Context) {
-        let steps = &mut self.shared.traces.lock().unwrap()[index(cx.key())].steps;
         let (revision, process) = (cx.revision(), self.process);
+        let step = Step { command, revision, state, process, at: Instant::now(), wall: cx.now() };
+        *self.decided.lock().unwrap() = Some((index(cx.key()), step));
+    }
+
+    /// Adds the last decision to its entity's trace.
+    fn accept(&self) {
+        let Some((entity, step)) = self.decided.lock().unwrap().take() else { return };
+        let Trace { steps, is_restored, .. } = &mut self.shared.traces.lock().unwrap()[entity];
         // If the entity is at this revision again, the earlier decisions were not committed.
-        steps.truncate(steps.partition_point(|step| step.revision < revision));
-        steps.push(Step { command, revision, state, process, at: Instant::now(), wall: cx.now() });
+        steps.truncate(steps.partition_point(|it| it.revision < step.revision));
+        // Duractor's own events may have raised the revision since a restore.
+        let events_after = |it: &Step| match it.command {
+            Handled::Op(op) if self.shared.program.ops[op].actions.contains(&Action::Delete) => 0,
+            _ => it.state.events + 1,
+        };
+        if std::mem::take(is_restored) {
+            while steps.pop_if(|it| events_after(it) != step.state.events).is_some() {}
+        }
+        steps.push(step);
     }
 }
 
@@ -157,9 +187,17 @@ impl EventSourced for Machine {
     fn apply(state: &mut State, event: &Done) {
         match *event {
             Done::Ran { op, is_closed } => *state = state.after(op, is_closed),
-            Done::Noted => {}
+            Done::Noted => *state = state.noted(),
             Done::Poisoned => poison(),
         }
+    }
+
+    /// This runs for each new event, unless a full outbox has rejected its command.
+    fn tags(&self, event: &Done) -> Vec<String> {
+        if !matches!(event, Done::Poisoned) {
+            self.accept();
+        }
+        Vec::new()
     }
 
     fn settings(&self) -> EntitySettings {

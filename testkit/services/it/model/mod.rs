@@ -60,6 +60,8 @@ async fn script(world: World) -> Result<(), String> {
     };
     let mut sent: Vec<_> = sent.into_iter().flatten().map(kept).collect();
     if let Some((began, backup)) = &backup {
+        (1..=3).for_each(|node| world.crash(node));
+        shared.traces.lock().unwrap().iter_mut().for_each(|trace| trace.is_restored = true);
         world.restore(backup).await;
         (0..KEYS.len()).for_each(|entity| shared.restarted(entity, *began));
     }

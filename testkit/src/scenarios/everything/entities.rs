@@ -3,7 +3,7 @@
 
 use duractor::{
     DurableState, EffectBuilder, EventQuery, PastState, Replace, Tenant, Transaction,
-    activity::{ActivityError, ActivitySettings, Attempt, Finished},
+    activity::{ActivityError, ActivitySettings, Attempt, Finished, Resumed, with_state},
     watch::Watch,
     workflow::{Cancel, Run, Signal, Start, StepError},
 };
@@ -44,7 +44,7 @@ pub(crate) fn register(
     let delay = Duration::from_millis(100);
     let calls = ActivitySettings::default().backoff(delay, delay).concurrency(2);
     builder
-        .activity(calls, move |question, attempt| ask_outside(outside.clone(), question, attempt))
+        .activity(calls, with_state(outside, ask_outside))
         .register(Purse { settings: settings.clone() })
         .register::<Kept>(Diary(settings.clone().delete_events(false)))
         .register::<Trimmed>(Diary(settings.clone()))
@@ -69,7 +69,7 @@ pub(crate) enum Entry {
     },
     /// The diary took part in the transfer with this number.
     Joined(u64),
-    /// Also calls an activity, whose result adds `Answered`.
+    /// Also calls an activity, whose result adds `Answered`. Half of these writes wait for that.
     Called(u64),
     Answered(u64),
     /// Also starts a workflow, which adds `Answered`.
@@ -135,7 +135,7 @@ impl<const KIND: usize> EventSourced for Diary<KIND> {
     const KIND: &'static str = KINDS[KIND];
     type State = Vec<Entry>;
     type Event = Added;
-    type Commands = (Add, Read, Finished<Question>);
+    type Commands = (Add, Read, Finished<Question>, Resumed<Add, Question>);
 
     fn apply(entries: &mut Vec<Entry>, event: &Added) {
         entries.push(event.entry);
@@ -153,7 +153,10 @@ impl<const KIND: usize> Handle<Add> for Diary<KIND> {
             return effect.delete().no_reply();
         }
         if let Entry::Called(write) = entry {
-            return effect.call(Question(write, 0)).no_reply();
+            return match mix(write) % 2 {
+                0 => effect.call(Question(write, 0)).no_reply(),
+                _ => effect.wait_for(Question(write, 0)).interleave(),
+            };
         }
         if let (Entry::Started(write), Some(diary)) = (entry, diary_of(cx.id())) {
             let key = write.to_string();
@@ -185,6 +188,17 @@ impl<const KIND: usize> Handle<Finished<Question>> for Diary<KIND> {
     fn handle(&self, _: &Vec<Entry>, done: Finished<Question>, _: &Context) -> Effect<Self, ()> {
         let answer = done.result.map(|()| Added { entry: Entry::Answered(done.input.0) });
         Self::persist_all(answer.into_iter().collect()).no_reply()
+    }
+}
+
+impl<const KIND: usize> Handle<Resumed<Add, Question>> for Diary<KIND> {
+    fn handle(
+        &self,
+        entries: &Vec<Entry>,
+        done: Resumed<Add, Question>,
+        cx: &Context,
+    ) -> Effect<Self, ()> {
+        self.handle(entries, Finished::new(done.input, done.result), cx)
     }
 }
 

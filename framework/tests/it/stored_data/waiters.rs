@@ -1,0 +1,87 @@
+//! Tests that commands which wait for calls, as cluster level 9 stores them, keep opening.
+
+use std::{fs, future::pending, path::Path};
+
+use duractor::{
+    RequestId,
+    activity::{ActivityError, ActivitySettings, Attempt, Resumed},
+    prelude::*,
+};
+use futures_util::future::{Either, ready};
+
+use super::{app::TIMEOUT, archive};
+
+/// The first account waits in a snapshot, and the second in its events.
+const KEYS: [&str; 2] = ["snapshot", "events"];
+
+#[derive(Event)]
+struct Withdrawn(u64);
+
+#[derive(Command)]
+#[command(reply = ())]
+struct Clear(u64);
+
+struct Teller;
+
+#[entity(kind = "teller")]
+impl Teller {
+    fn apply(total: &mut u64, Withdrawn(cents): &Withdrawn) {
+        *total += cents;
+    }
+
+    fn wants_snapshot(&self, _: &u64, Withdrawn(cents): &Withdrawn, _: duractor::Seq) -> bool {
+        *cents == 0
+    }
+
+    #[command]
+    fn withdraw(cents: u64, fee: u64) -> Effect<Self, u64> {
+        Self::persist(Withdrawn(fee)).wait_for(Clear(cents))
+    }
+
+    #[handle]
+    fn cleared(clear: Resumed<Withdraw, Clear>) -> Effect<Self, u64> {
+        Self::persist(Withdrawn(clear.input.0)).reply(|total| *total)
+    }
+}
+
+async fn start(root: &Path, clears: bool) -> Node {
+    let clear = move |_: Clear, _: Attempt| match clears {
+        true => Either::Left(ready(Ok::<_, ActivityError>(()))),
+        false => Either::Right(pending()),
+    };
+    let settings = ActivitySettings::default().shutdown_grace(Default::default());
+    let mut config = duractor::config::Config::default();
+    config.log.segment_bytes = super::app::SEGMENT_BYTES;
+    let node = Node::builder(root).storage(&config).register(Teller).activity(settings, clear);
+    node.start().await.unwrap()
+}
+
+fn withdraw(node: &Node, fee: usize) -> duractor::Ask<Teller, Withdraw> {
+    let teller = node.entity::<Teller>(KEYS[fee]).unwrap();
+    teller.withdraw(50, fee as u64).request_id(RequestId::new("w").unwrap()).timeout(TIMEOUT)
+}
+
+pub(super) async fn write(root: &Path) {
+    let node = start(root, false).await;
+    for (fee, key) in KEYS.into_iter().enumerate() {
+        drop(withdraw(&node, fee).into_future());
+        let teller = node.entity::<Teller>(key).unwrap();
+        assert_eq!(teller.pending_work().await.unwrap().calls.len(), 1);
+    }
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn retry_gets_the_reply_of_a_stored_wait() {
+    let (root, dir) = (tempfile::tempdir().unwrap(), env!("CARGO_MANIFEST_DIR"));
+    let fixture = fs::read(Path::new(dir).join("it/stored_data/waiters.bin")).unwrap();
+    archive::unpack(&fixture, root.path());
+    let node = start(root.path(), true).await;
+    for (fee, key) in KEYS.into_iter().enumerate() {
+        let id = duractor::EntityId::new(Teller::KIND, key).unwrap();
+        let snapshot = node.covering_snapshot(&id, duractor::Seq(1)).await.unwrap();
+        assert_eq!(snapshot.is_some(), key == "snapshot");
+        assert_eq!(withdraw(&node, fee).await.unwrap(), 50 + fee as u64);
+    }
+    node.shutdown().await;
+}
