@@ -33,11 +33,8 @@ struct EntitySupervisor;
 /// The actors by id. Used for lookups only, never iterated.
 type Children = HashMap<ActorId, Arc<dyn Supervised>>;
 
-impl Actor for EntitySupervisor {
-    type Msg = Spawn;
-    type State = Children;
-    type Arguments = ();
-
+#[ractor::actor(message = Spawn, state = Children)]
+impl EntitySupervisor {
     async fn pre_start(&self, _: ActorRef<Spawn>, (): ()) -> Result<Children, ActorProcessingErr> {
         Ok(HashMap::new())
     }
@@ -99,12 +96,9 @@ struct RootActor {
     _watchdog: WatchdogWorker,
 }
 
-impl Actor for RootActor {
-    type Msg = RootMessage;
-    /// The background tasks, such as the one that waits for the node to fail.
-    type State = Vec<AbortOnDrop>;
-    type Arguments = Duration;
-
+// The state holds the background tasks, such as the one that waits for the node to fail.
+#[ractor::actor(message = RootMessage, state = Vec<AbortOnDrop>, arguments = Duration)]
+impl RootActor {
     async fn pre_start(
         &self,
         myself: Root,

@@ -6,7 +6,7 @@ use std::{
 };
 
 use openraft::{ServerState, async_runtime::watch::WatchReceiver, metrics::RaftServerMetrics};
-use ractor::{Actor, ActorProcessingErr, ActorRef};
+use ractor::{ActorProcessingErr, ActorRef};
 use tokio::{sync::mpsc, task::AbortHandle, time::Instant};
 
 use super::{
@@ -304,11 +304,12 @@ impl Drop for Running {
     }
 }
 
-impl Actor for ReplicaActor {
-    type Msg = ReplicaMessage;
-    type State = Running;
-    type Arguments = (ReplicaParts, GroupLog, Arc<Proposals>, Arc<ReplicaRegistry>);
-
+#[ractor::actor(
+    message = ReplicaMessage,
+    state = Running,
+    arguments = (ReplicaParts, GroupLog, Arc<Proposals>, Arc<ReplicaRegistry>),
+)]
+impl ReplicaActor {
     async fn pre_start(
         &self,
         myself: ActorRef<ReplicaMessage>,

@@ -198,11 +198,8 @@ impl State {
     }
 }
 
-impl Actor for Supervisor {
-    type Msg = SupervisorMessage;
-    type State = State;
-    type Arguments = Common;
-
+#[ractor::actor(message = SupervisorMessage, state = State, arguments = Common)]
+impl Supervisor {
     async fn pre_start(
         &self,
         _: ActorRef<SupervisorMessage>,

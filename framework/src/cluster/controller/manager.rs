@@ -13,7 +13,7 @@ use std::{
 use duractor_journal::{
     JournalError, Member, Role, ShardId, Transport, transport::ProtocolVersion,
 };
-use ractor::{Actor, ActorProcessingErr, ActorRef};
+use ractor::{ActorProcessingErr, ActorRef};
 use tokio::{
     sync::oneshot,
     time::{Duration, Instant},
@@ -113,12 +113,13 @@ pub(crate) struct ManagerState {
     placed: Option<u64>,
 }
 
-impl Actor for Manager {
-    type Msg = ManagerMessage;
-    type State = ManagerState;
-    /// The flag is set while a tick is queued.
-    type Arguments = (Arc<ClusterContext>, StateStore, Arc<AtomicBool>, Rules);
-
+// The flag in the arguments is set while a tick is queued.
+#[ractor::actor(
+    message = ManagerMessage,
+    state = ManagerState,
+    arguments = (Arc<ClusterContext>, StateStore, Arc<AtomicBool>, Rules),
+)]
+impl Manager {
     async fn pre_start(
         &self,
         _: ActorRef<ManagerMessage>,

@@ -6,17 +6,14 @@
 use std::sync::Weak;
 
 use bytes::{Buf, Bytes};
-use ractor::{Actor, ActorProcessingErr, ActorRef};
+use ractor::{ActorProcessingErr, ActorRef};
 
 use super::{control_frame::ControlFrame, core::LinkContext, wire::Token};
 
 pub(crate) struct Gateway;
 
-impl Actor for Gateway {
-    type Msg = ControlFrame;
-    type State = Weak<LinkContext>;
-    type Arguments = Weak<LinkContext>;
-
+#[ractor::actor(message = ControlFrame, state = Weak<LinkContext>, arguments = Weak<LinkContext>)]
+impl Gateway {
     async fn pre_start(
         &self,
         _: ActorRef<ControlFrame>,

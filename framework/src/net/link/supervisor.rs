@@ -91,12 +91,9 @@ async fn spawn(core: &Arc<LinkContext>, link: &Arc<Link>, wire: Wire) -> Result<
     Ok(())
 }
 
-impl Actor for LinkSupervisor {
-    type Msg = SupervisorMessage;
-    /// The session's server.
-    type State = ActorRef<NodeServerMessage>;
-    type Arguments = Wire;
-
+// The state is the session's server.
+#[ractor::actor(message = SupervisorMessage, state = ActorRef<NodeServerMessage>, arguments = Wire)]
+impl LinkSupervisor {
     async fn pre_start(
         &self,
         myself: ActorRef<SupervisorMessage>,
@@ -233,11 +230,8 @@ impl ractor::Message for Nothing {}
 /// The root supervisor, which outlives the link supervisors and the gateway.
 struct RootSupervisor(Weak<LinkContext>);
 
-impl Actor for RootSupervisor {
-    type Msg = Nothing;
-    type State = ();
-    type Arguments = ();
-
+#[ractor::actor(message = Nothing)]
+impl RootSupervisor {
     async fn pre_start(&self, _: ActorRef<Nothing>, (): ()) -> Result<(), ActorProcessingErr> {
         Ok(())
     }

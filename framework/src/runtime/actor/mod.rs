@@ -112,11 +112,8 @@ enum Halt {
     NodeFailed(String),
 }
 
-impl Actor for EntityActor {
-    type Msg = Wake;
-    type State = Option<Box<dyn Resident>>;
-    type Arguments = ();
-
+#[ractor::actor(message = Wake, state = Option<Box<dyn Resident>>)]
+impl EntityActor {
     async fn pre_start(
         &self,
         myself: ActorRef<Wake>,

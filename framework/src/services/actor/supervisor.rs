@@ -51,11 +51,8 @@ struct Supervisor;
 /// task has stopped.
 type Watch = Option<(oneshot::Sender<Result<(), BoxError>>, OwnershipGuard)>;
 
-impl Actor for Supervisor {
-    type Msg = Local<()>;
-    type State = Watch;
-    type Arguments = Watch;
-
+#[ractor::actor(message = Local<()>, state = Watch, arguments = Watch)]
+impl Supervisor {
     async fn pre_start(
         &self,
         _: ActorRef<Self::Msg>,
