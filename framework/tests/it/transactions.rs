@@ -809,6 +809,36 @@ async fn failure_names_the_participant_that_failed() {
     three.finish().await;
 }
 
+/// Cause: the owner did not report whose append had failed. Consequence: the error named the first
+/// participant, even one that wrote nothing. Fix: it names the entity that the journal does, or
+/// else the first that writes.
+#[tokio::test(start_paused = true)]
+async fn failed_append_names_its_participant() {
+    let three = three_nodes().await;
+    for node in &three.nodes[..2] {
+        let [reader, a, b] = &purses(node, true);
+        let (entity, none) = (b.id().clone(), seq(0));
+        let errors = [
+            (b, JournalError::InvalidBatch { entity: entity.clone(), reason: "planted".into() }),
+            (b, JournalError::TooLarge { entity: entity.clone(), what: "x", bytes: 2, limit: 1 }),
+            (b, JournalError::WrongExpectedSeq { entity, expected: none, actual: seq(1) }),
+            (a, disk_full()),
+        ];
+        for (culprit, error) in errors {
+            three.group.memory.fail_appends(1, error);
+            let mut transaction = node.transaction().without_retries();
+            transaction.ask(reader, Look {});
+            transaction.ask(a, Move { by: 1 });
+            transaction.ask(b, Move { by: 1 });
+            assert_err!(
+                transaction.run().await,
+                TransactionError::Failed { entity, .. } if entity == culprit.id()
+            );
+        }
+    }
+    three.finish().await;
+}
+
 /// Returns the coordinators that a journal lists, and the names of the events that they still have.
 async fn coordinators(journal: &MemoryJournal) -> (Vec<EntityId>, Vec<Arc<str>>) {
     let (mut ids, mut names) = (Vec::new(), Vec::new());

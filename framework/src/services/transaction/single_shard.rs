@@ -9,7 +9,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use duractor_journal::{AppendBatch, CommitStatus, JournalError, Member, RequestId, ShardId};
+use duractor_journal::{
+    AppendBatch, CommitStatus, EntityId, JournalError, Member, RequestId, ShardId,
+};
 use futures_util::FutureExt;
 use tokio::{
     sync::oneshot,
@@ -356,11 +358,19 @@ async fn write(
         waiting.push((batch.is_some(), settle, reply_result));
         batches.extend(batch);
     }
-    let mut written = match batches.is_empty() {
-        true => Vec::new(),
-        false => match shared.feeds.append_all(&*shared.journal, batches).await {
+    let mut written = match batches.first().map(|batch| batch.entity.clone()) {
+        None => Vec::new(),
+        Some(first) => match shared.feeds.append_all(&*shared.journal, batches).await {
             Ok(written) => written,
-            Err(error) => return Err(rejected(shared, waiting, error)),
+            Err(error) => {
+                let culprit = named_entity(&error).unwrap_or(&first);
+                let part = parts.iter().position(|part| part.entity == *culprit);
+                let error = rejected(shared, waiting, error);
+                if let Some(part) = part.filter(|_| is_of_participant(&error)) {
+                    failed_part.get_or_init(|| part as u32);
+                }
+                return Err(error);
+            }
         },
     }
     .into_iter();
@@ -402,6 +412,16 @@ fn is_of_participant(error: &AskError) -> bool {
             | AskError::NodeFailed { .. }
     );
     !is_of_owner && error.commit_status() == CommitStatus::None
+}
+
+/// Returns the entity whose batch the journal rejected, unless the error concerns all of them.
+fn named_entity(error: &JournalError) -> Option<&EntityId> {
+    match error {
+        JournalError::InvalidBatch { entity, .. }
+        | JournalError::TooLarge { entity, .. }
+        | JournalError::WrongExpectedSeq { entity, .. } => Some(entity),
+        _ => None,
+    }
 }
 
 type Waiting = (bool, crate::entity::txn::Settle, oneshot::Receiver<Result<Bytes, AskError>>);
