@@ -57,7 +57,7 @@ use crate::{
     net::link::{Certificates, LinkTraffic},
     support::{
         locks::lock,
-        task::{deadline, or_clean_up},
+        task::{deadline, or_clean_up, or_undo},
     },
 };
 
@@ -220,7 +220,8 @@ impl Cluster {
                 } else {
                     parts.open_shared(&if_empty).await?
                 };
-                Self::run(parts, opened).await
+                let undo = |cluster: Self| async move { cluster.shutdown().await }.boxed();
+                or_undo(Self::run(parts, opened).boxed(), undo).await
             };
             let cluster = or_clean_up(open, async move { connect.disconnect().await }).await?;
             let founded = cluster.or_shut_down(founding::wait(&cluster.shared)).await;

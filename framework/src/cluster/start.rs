@@ -29,7 +29,7 @@ use super::{
 use crate::{
     config::{Config, backend::SharedStorage},
     net::link::JOINING_INCARNATION,
-    support::task::or_clean_up,
+    support::task::{or_clean_up, or_undo},
 };
 
 /// The components from which a cluster node starts.
@@ -281,7 +281,9 @@ impl ClusterComponents {
     ) -> Result<Opened, ClusterError> {
         let transport = self.connect.connect(identity.member()).await?;
         let gate = PeerFilter::new(transport);
-        match self.open_groups(&identity, gate.clone()).await {
+        let (parts, own, transport) = (self.clone(), identity.clone(), gate.clone());
+        let open = Box::pin(async move { parts.open_groups(&own, transport).await });
+        match or_undo(open, |groups| Box::pin(async move { groups.shutdown().await })).await {
             Ok(groups) => {
                 Ok(Opened { identity, address: self.address(), gate, groups, storage: None, claim })
             }

@@ -38,6 +38,7 @@ use crate::{
         router::Router,
         snapshot_replication::{SnapshotReplicator, Voters},
     },
+    support::task::or_undo,
 };
 
 impl Node {
@@ -277,8 +278,8 @@ impl NodeBuilder {
     /// without the shards that have no leader. A joining node keeps waiting for as long as it is
     /// receiving a copy of shard 0.
     ///
-    /// Await the future to completion. If it is dropped, the data directory and the port may stay
-    /// in use until the process exits.
+    /// If the future is dropped, a background task shuts the node down, and then the data directory
+    /// and the port are free again. A node that was nearly up may run for a moment first.
     ///
     /// # Errors
     ///
@@ -322,7 +323,7 @@ impl NodeBuilder {
             cluster_setup.join(self.env.clone(), std::mem::take(&mut self.if_empty)).await?;
         let builder = self.cluster(&cluster).listen();
         let started = match wait_ready(&cluster).await {
-            Ok(()) => builder.begin().await,
+            Ok(()) => cluster.or_shut_down(builder.begin()).await,
             Err(error) => Err(error.into()),
         };
         let started = started.map_err(|error| explain(error, Some(&cluster)));
@@ -346,7 +347,11 @@ impl NodeBuilder {
         self
     }
 
-    async fn begin(mut self) -> Result<Node, NodeError> {
+    async fn begin(self) -> Result<Node, NodeError> {
+        or_undo(self.open().boxed(), |node| async move { node.shutdown().await }.boxed()).await
+    }
+
+    async fn open(mut self) -> Result<Node, NodeError> {
         let keyring = self.storage.keyring(self.cluster.as_ref(), &self.env).await?;
         let mut log = self.storage.log(&self.dir, keyring.clone());
         if self.journal.is_none() {

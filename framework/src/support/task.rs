@@ -1,10 +1,10 @@
 //! Task helpers: abort-on-drop handles, throttled background work, deadlines, backoff and waiting
 //! for a condition.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 pub(crate) use duractor_journal::wait::{spawn, until};
-use futures_util::{FutureExt, future::BoxFuture};
+use futures_util::{FutureExt, future::BoxFuture, lock::Mutex};
 use tokio::{
     task::{AbortHandle, JoinHandle},
     time::{Instant, sleep},
@@ -102,6 +102,25 @@ pub(crate) async fn or_clean_up<T>(
     let output = work.await;
     guard.0 = None;
     output
+}
+
+/// Awaits `work`, which would leave things running if it were interrupted. If the returned future is
+/// dropped before it completes, a task finishes the work and passes its result to `undo`.
+pub(crate) async fn or_undo<T: Send + 'static, E: Send + 'static>(
+    work: BoxFuture<'static, Result<T, E>>,
+    undo: fn(T) -> BoxFuture<'static, ()>,
+) -> Result<T, E> {
+    let finish = |work: Arc<Mutex<BoxFuture<'static, Result<T, E>>>>| async move {
+        (&mut *work.lock().await).await
+    };
+    let work = Arc::new(Mutex::new(work));
+    let rest = finish(work.clone());
+    let cleanup = async move {
+        if let Ok(done) = rest.await {
+            undo(done).await;
+        }
+    };
+    or_clean_up(finish(work), cleanup).await
 }
 
 /// A handle that aborts its task when dropped.

@@ -1,4 +1,6 @@
-//! Tests of a node whose `Node` handles have all been dropped.
+//! Tests of a node whose `Node` handles have all been dropped, or whose start was.
+
+use std::{future::poll_fn, task::Poll};
 
 use crate::common::*;
 
@@ -43,4 +45,84 @@ fn dropped_node_is_freed_with_its_runtime() {
     });
     drop(runtime);
     assert_eq!(Arc::strong_count(&snapshots), 1);
+}
+
+/// Drops a start `polls` polls after it has created `file`, and checks that another start succeeds
+/// in the same directory. `builder` is told which is the first. Returns `false` if that completed.
+async fn drop_start(builder: impl Fn(&Path, bool) -> NodeBuilder, file: &str, polls: u32) -> bool {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut start, file, mut left) =
+        (builder(dir.path(), true).start().boxed(), dir.path().join(file), polls);
+    let started = poll_fn(move |cx| {
+        if file.exists() && left == 0 {
+            return Poll::Ready(None);
+        }
+        left -= u32::from(file.exists() && left > 0);
+        start.poll_unpin(cx).map(Some)
+    });
+    if let Some(node) = started.await {
+        node.unwrap().shutdown().await;
+        return false;
+    }
+    // Nothing signals the end of the background task.
+    let began = Instant::now();
+    loop {
+        match builder(dir.path(), false).start().await {
+            Ok(node) => break node.shutdown().await,
+            Err(error) => assert!(began.elapsed() < secs(20), "after {polls} polls: {error}"),
+        }
+        sleep(millis(10)).await;
+    }
+    true
+}
+
+/// Returns the builder of a cluster's only node, which always listens on the same port.
+fn on_one_port() -> impl Fn(&Path, bool) -> NodeBuilder {
+    let ((home, ca), address) = (home_with_ca(), free_addresses(1).unwrap()[0].to_string());
+    move |dir, is_first| {
+        let _keep = &home;
+        let settings = loopback_settings(&ca.node(1).unwrap(), 1, "");
+        let config = node_config(settings.set("net.listen", address.as_str()), 1, dir);
+        Node::clustered(config).bootstrap(is_first)
+    }
+}
+
+/// Cause: only the steps that wait for other nodes cleaned up when they were dropped. Consequence:
+/// the port and the data directory stayed in use. Fix: a task finishes the other steps, and then
+/// shuts down what they started.
+#[tokio::test]
+async fn dropped_start_frees_the_port() {
+    assert!(drop_start(on_one_port(), "snapshots.redb", 0).await);
+}
+
+mod slow {
+    use super::*;
+
+    async fn drop_at_every_poll(builder: impl Fn(&Path, bool) -> NodeBuilder) {
+        // The number of polls varies with the threads that write files.
+        let (mut polls, mut completed) = (0, 0);
+        while completed < 5 {
+            completed += u32::from(!drop_start(&builder, "log/LOCK", polls).await);
+            polls += 1;
+        }
+    }
+
+    #[tokio::test]
+    #[ignore = "slow"]
+    async fn standalone_start_can_be_dropped_at_any_point() {
+        drop_at_every_poll(|dir, _| Node::builder(dir).shards(1)).await;
+    }
+
+    #[tokio::test]
+    #[ignore = "slow"]
+    async fn cluster_start_can_be_dropped_at_any_point() {
+        drop_at_every_poll(on_one_port()).await;
+    }
+
+    /// Here the cluster starts on a runtime of its own.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "slow"]
+    async fn isolated_cluster_start_can_be_dropped_at_any_point() {
+        drop_at_every_poll(on_one_port()).await;
+    }
 }
