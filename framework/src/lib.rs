@@ -321,11 +321,13 @@ pub mod __private {
         event::upcast,
         shape::layout::{Field, Fields, Layout, Style},
         unknown,
+        variants::MaybeDebug,
     };
     pub use crate::entity::command_set::Chain;
     pub use bytes::Bytes;
     pub use std::{
         convert::From,
+        fmt::Debug,
         option::Option::{self, Some},
         primitive::{str, u8, u16},
         result::Result::{self, Err, Ok},

@@ -1,5 +1,7 @@
 //! Commands: requests to an entity, each with a reply type.
 
+use std::fmt::Debug;
+
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -189,6 +191,12 @@ pub trait Command: Sized + Send + 'static {
     /// Lists the reply types of earlier reply versions.
     #[doc(hidden)]
     fn reply_upcasts(_: &mut impl ReplyUpcasts<Self::Reply>) {}
+
+    /// Returns the reply if its type implements `Debug`, so that its variants can be compared.
+    #[doc(hidden)]
+    fn debug_reply(_: &Self::Reply) -> &dyn Debug {
+        &()
+    }
 }
 
 /// An operation on each earlier type of the reply `R`.
@@ -231,7 +239,9 @@ pub fn encode_reply<C: Command>(reply: &C::Reply) -> Result<Bytes, CodecError> {
 pub(crate) fn encode_local_reply<C: Command>(
     reply: &C::Reply,
 ) -> Result<(Bytes, Option<CodecError>), CodecError> {
-    Encoder::reply(C::NAME, C::REPLY_VERSION, &|out| out.checked_field("reply", reply))
+    Encoder::reply(C::NAME, C::REPLY_VERSION, &|out| {
+        out.compared_field("reply", reply, C::debug_reply)
+    })
 }
 
 /// Returns whether stored bytes stand for a reply to this command that no encoding preserved.

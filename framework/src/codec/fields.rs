@@ -2,6 +2,7 @@
 
 use std::{
     any::TypeId,
+    fmt::Debug,
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
@@ -16,6 +17,7 @@ use super::{
     nesting::{MAX_DEPTH, MAX_STORED_DEPTH, read_depth},
     reader,
     shape::verify::{Inspect, Mismatch, TracedType, is_deeper_than, verify},
+    variants,
 };
 
 /// The remedy for a type that postcard cannot represent.
@@ -215,6 +217,50 @@ impl Encoder {
     {
         let reading = &const { Reading::of::<T>() };
         self.erased_field(field, value, reading.if_needed(), &|| json::to_text(value))
+    }
+
+    /// Like [`checked_field`](Self::checked_field), and also compares the [`variants`] of a field
+    /// that is or contains JSON.
+    pub fn compared_field<T>(
+        &mut self,
+        field: &'static str,
+        value: &T,
+        debug: fn(&T) -> &dyn Debug,
+    ) -> Result<(), CodecError>
+    where
+        T: Serialize + DeserializeOwned + 'static,
+    {
+        let before = self.progress();
+        self.checked_field(field, value)?;
+        self.compare(field, before, &|mut input| {
+            variants::replaced(value, debug(value), debug(&input.field(field).ok()?))
+        })
+    }
+
+    /// Returns the length of the payload, and the number of values that were encoded as JSON.
+    fn progress(&self) -> (usize, u64) {
+        (self.out.output.as_slice().len(), json::ENCODED.get())
+    }
+
+    fn compare(
+        &mut self,
+        field: &str,
+        (start, encoded): (usize, u64),
+        replaced: &dyn Fn(Decoder<'_>) -> Option<(String, String)>,
+    ) -> Result<(), CodecError> {
+        // The framework's own messages have no such enums, and some are large.
+        if json::ENCODED.get() == encoded || self.name.starts_with("duractor.") {
+            return Ok(());
+        }
+        let encoding = if self.mode == Mode::Json { Encoding::Json } else { Encoding::Postcard };
+        let rest = &self.out.output.as_slice()[start..];
+        let input = Decoder { name: self.name, version: 0, encoding, rest };
+        let Some((written, read)) = replaced(input) else { return Ok(()) };
+        let reason = format!(
+            "its JSON would be read back as another variant: `{written}` as `{read}`; give the \
+             untagged enum a tag"
+        );
+        Err(self.failed(field, Failure::Unreadable(reason)))
     }
 
     fn erased_field(

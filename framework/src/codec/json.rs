@@ -10,9 +10,10 @@
 //!
 //! Commands and replies need neither.
 //!
-//! A value is rejected if an untagged enum in it would be read back as another variant. One case
-//! cannot be detected: an enum inside another value, whose variants serde cannot tell apart because
-//! they write the same types and names, such as `User(u64)` and `Order(u64)`. Give it a tag.
+//! A value is rejected if an untagged enum in it would be read back as another variant. Serde cannot
+//! tell variants apart that write the same types and names, such as `User(u64)` and `Order(u64)`.
+//! If such an enum is inside another value, the change is detected only in a reply, or a field of a
+//! derived command or event, whose type derives `Debug`. Elsewhere, give the enum a tag.
 //!
 //! JSON identifies fields by name, and its contents are not part of the
 //! [stored shape](crate::Shape). Follow serde's own rules, such as `default` and `alias`, when you
@@ -42,6 +43,7 @@
 //! ```
 
 use std::{
+    cell::Cell,
     fmt, io,
     marker::PhantomData,
     mem::discriminant,
@@ -63,6 +65,11 @@ use super::{
 const MAX_DEPTH: usize = 127;
 /// The deepest nesting that is decoded on the caller's own stack.
 const SHALLOW: usize = 16;
+
+thread_local! {
+    /// How many values this thread has encoded as JSON. It shows whether a field contained any.
+    pub(super) static ENCODED: Cell<u64> = const { Cell::new(0) };
+}
 
 /// A value that is stored as JSON. See the [module documentation](self).
 ///
@@ -163,6 +170,7 @@ fn checked_text(
     write: &dyn Fn(&mut Output) -> serde_json::Result<()>,
     is_same_variant: &dyn Fn(&str) -> Result<bool, String>,
 ) -> Result<String, String> {
+    ENCODED.set(ENCODED.get() + 1);
     let mut out = Output { bytes: Vec::new(), stack: Stack::own() };
     let mut written = Ok(());
     nesting::retry(&mut |stack| {

@@ -27,6 +27,7 @@ mod json_form;
 pub(crate) mod nesting;
 mod reader;
 pub(crate) mod shape;
+pub(crate) mod variants;
 
 use std::fmt;
 

@@ -170,7 +170,7 @@ impl EventSourced for Chains {
     const KIND: &'static str = "chains";
     type State = (Chain, usize);
     type Event = Changed;
-    type Commands = (Measure, Grow, Remind, Unchecked);
+    type Commands = (Measure, Grow, Remind, Unchecked, Echo);
 
     fn apply((chain, received): &mut Self::State, event: &Changed) {
         match event {
@@ -186,6 +186,7 @@ impl EventSourced for Chains {
 }
 
 handler!(Chains, Measure, |state, _, _| Effect::reply((state.0.levels(), state.1)));
+handler!(Chains, Echo, |_, echo, _| Effect::reply(echo.0));
 handler!(Chains, Grow, |_, _, _| Self::persist(Changed::Grown).no_reply());
 handler!(Chains, Unchecked, |_, sent, _| Self::persist(Changed::Received(sent.0)).no_reply());
 handler!(Chains, Remind, |_, remind, _| {
@@ -249,6 +250,14 @@ async fn imported_events_are_new_values() {
     };
     import("a", LIMIT).await.unwrap();
     assert_err_contains(import("b", LIMIT + 1).await, TOO_DEEP);
+    finish(node).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn limit_applies_only_to_values_that_are_encoded() {
+    let (node, entity) = start_with_chain(&World::new(), 0).await;
+    let echoed = entity.ask(Echo(Chain::of(LIMIT + 1))).await.unwrap();
+    assert_eq!(echoed.levels(), LIMIT + 1);
     finish(node).await;
 }
 

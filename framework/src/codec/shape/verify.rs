@@ -120,6 +120,11 @@ pub(crate) fn has_same_forms(written: &dyn Walked, read: &dyn Walked) -> bool {
     !(has_more(&written.forms, &read.forms) && has_more(&read.forms, &written.forms))
 }
 
+/// Returns whether the JSON of a value has a null that is a unit, rather than `None`.
+pub(crate) fn has_unit(value: &dyn Walked) -> bool {
+    walk(&UNKNOWN, value, usize::MAX, Goal::Count).is_ok_and(|found| found.has_unit)
+}
+
 /// How often a value contains each *form*: a primitive type, a kind of collection, the name of an
 /// enum or field, or a struct or tuple with its number of fields. Null is no form.
 type Forms = BTreeMap<(usize, Name), usize>;
@@ -140,6 +145,7 @@ struct Findings {
     /// The variants written whose names the type does not read.
     foreign: Vec<Name>,
     forms: Forms,
+    has_unit: bool,
 }
 
 /// Checks a value against a shape.
@@ -309,10 +315,11 @@ impl<'a> Serializer for Value<'a> {
     }
 
     fn serialize_unit_struct(self, _: Name) -> Checked {
-        Ok(())
+        self.serialize_unit()
     }
 
     fn serialize_unit(self) -> Checked {
+        self.walk.found.has_unit = true;
         Ok(())
     }
 
