@@ -69,4 +69,5 @@ mod tenants;
 mod tls_provider;
 mod transactions;
 mod undecodable;
+mod untagged;
 mod watchdog;
