@@ -10,10 +10,10 @@
 //!
 //! Commands and replies need neither.
 //!
-//! A value is rejected if an untagged enum in it would be read back as another variant. Serde cannot
-//! tell variants apart that write the same types and names, such as `User(u64)` and `Order(u64)`.
-//! If such an enum is inside another value, the change is detected only in a reply, or a field of a
-//! derived command or event, whose type derives `Debug`. Elsewhere, give the enum a tag.
+//! A value is rejected if an untagged enum in it would be read back as another variant. Serde
+//! cannot tell variants apart that write the same types and names, such as `User(u64)` and
+//! `Order(u64)`. If such an enum is inside another value, the change is detected only in a reply or
+//! field of a derived command or event, and only if its type derives `Debug`. Give the enum a tag.
 //!
 //! JSON identifies fields by name, and its contents are not part of the
 //! [stored shape](crate::Shape). Follow serde's own rules, such as `default` and `alias`, when you

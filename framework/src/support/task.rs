@@ -104,8 +104,8 @@ pub(crate) async fn or_clean_up<T>(
     output
 }
 
-/// Awaits `work`, which would leave things running if it were interrupted. If the returned future is
-/// dropped before it completes, a task finishes the work and passes its result to `undo`.
+/// Awaits `work`, which would leave things running if it were interrupted. If the returned future
+/// is dropped before it completes, a task finishes the work and passes its result to `undo`.
 pub(crate) async fn or_undo<T: Send + 'static, E: Send + 'static>(
     work: BoxFuture<'static, Result<T, E>>,
     undo: fn(T) -> BoxFuture<'static, ()>,

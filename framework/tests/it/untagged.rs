@@ -119,7 +119,7 @@ async fn command_or_event_is_refused_unless_it_is_preserved() {
     two.finish().await;
 }
 
-/// The results of activities, workflows, singleton actors and leader handlers are encoded like this.
+/// Activities, workflows, singleton actors and leader handlers encode their results like this.
 #[test]
 fn every_kind_of_variant_is_compared() {
     commands! {
