@@ -89,6 +89,10 @@ pub(crate) fn implement(
 
             #reply_upcasts
 
+            fn debug_reply(__reply: &Self::Reply) -> &dyn ::duractor::__private::Debug {
+                ::duractor::__private::MaybeDebug(__reply).debug()
+            }
+
             fn layouts() -> ::duractor::__private::Vec<::duractor::__private::Layout> {
                 ::duractor::__private::Vec::from([#(#layouts),*])
             }

@@ -105,7 +105,10 @@ impl Fields {
     pub(crate) fn encode(&self) -> TokenStream {
         let fields = self.list.iter().map(|Field { variable, stable, ty, .. }| {
             quote_spanned! {at(ty)=>
-                ::duractor::__private::Encoder::checked_field::<#ty>(__out, #stable, #variable)?;
+                ::duractor::__private::Encoder::compared_field::<#ty>(
+                    __out, #stable, #variable,
+                    |__value| ::duractor::__private::MaybeDebug(__value).debug(),
+                )?;
             }
         });
         quote!(#(#fields)*)

@@ -205,4 +205,8 @@ impl<C: Command, A: Command> Command for Resumed<C, A> {
     fn layouts() -> Vec<Layout> {
         A::layouts()
     }
+
+    fn debug_reply(reply: &C::Reply) -> &dyn fmt::Debug {
+        C::debug_reply(reply)
+    }
 }

@@ -9,7 +9,7 @@ use duractor::{
     Singleton,
     actor::{Accept, Fenced, SingletonActor},
 };
-use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
+use ractor::{ActorProcessingErr, ActorRef, RpcReplyPort};
 
 use super::super::{
     entities::{ASK_TIMEOUT, Add, DIARIES, Kept, Trimmed},
@@ -41,11 +41,8 @@ struct Clerk<const ON_LEADER: bool> {
     writes: Arc<AtomicU64>,
 }
 
-impl<const ON_LEADER: bool> Actor for Clerk<ON_LEADER> {
-    type Msg = Message;
-    type State = u64;
-    type Arguments = ();
-
+#[ractor::actor(message = Message, state = u64)]
+impl<const ON_LEADER: bool> Clerk<ON_LEADER> {
     async fn pre_start(&self, _: ActorRef<Message>, (): ()) -> Result<u64, ActorProcessingErr> {
         Ok(0)
     }
