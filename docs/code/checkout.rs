@@ -6,7 +6,7 @@ use std::{
 };
 
 use duractor::{
-    activity::{ActivitySettings, Attempt},
+    activity::{ActivityError, ActivitySettings, Attempt, with_state},
     prelude::*,
     workflow::{Status, WorkflowStatus},
 };
@@ -23,19 +23,20 @@ impl Bank {
     }
 }
 
+async fn charge(bank: Bank, charge: Charge, attempt: Attempt) -> Result<String, ActivityError> {
+    Ok(bank.book(&attempt, charge.cents as i64))
+}
+
+async fn refund(bank: Bank, refund: Refund, attempt: Attempt) -> Result<(), ActivityError> {
+    bank.book(&attempt, -refund.receipt.parse::<i64>()?);
+    Ok(())
+}
+
 fn app(node: NodeBuilder, world: &World) -> NodeBuilder {
-    let charges = world.shared("bank", Bank::default);
-    let refunds = charges.clone();
-    let charge = move |Charge { cents }, attempt| {
-        std::future::ready(Ok(charges.book(&attempt, cents as i64)))
-    };
-    let refund = move |Refund { receipt }, attempt| {
-        refunds.book(&attempt, -receipt.parse::<i64>().unwrap());
-        std::future::ready(Ok(()))
-    };
+    let bank = world.shared("bank", Bank::default);
     node.workflow::<Checkout>()
-        .activity(ActivitySettings::default(), world.mock(charge))
-        .activity(ActivitySettings::default(), world.mock(refund))
+        .activity(ActivitySettings::default(), world.mock(with_state(bank.clone(), charge)))
+        .activity(ActivitySettings::default(), world.mock(with_state(bank, refund)))
 }
 
 #[sim_test(app, nodes = 3, seeds = 3)]

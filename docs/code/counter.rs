@@ -2,36 +2,22 @@
 #[derive(Event)]
 struct Added(i64);
 
-// The commands, each with the type of its reply.
-#[derive(Command)]
-#[command(reply = i64)]
-struct Add(i64);
-
-#[derive(Command)]
-#[command(reply = i64)]
-struct Get;
-
 struct Counter;
 
-impl EventSourced for Counter {
-    const KIND: &'static str = "counter";
-    type State = i64;
-    type Event = Added;
-    type Commands = (Add, Get);
-
+#[entity(kind = "counter")]
+impl Counter {
+    // Updates the state from an event, also during recovery.
     fn apply(total: &mut i64, Added(by): &Added) {
         *total += by;
     }
-}
 
-impl Handle<Add> for Counter {
-    fn handle(&self, _: &i64, Add(by): Add, _: &Context) -> Effect<Self, i64> {
+    #[command]
+    fn add(by: i64) -> Effect<Self, i64> {
         Self::persist(Added(by)).reply(|total| *total)
     }
-}
 
-impl Handle<Get> for Counter {
-    fn handle(&self, total: &i64, _: Get, _: &Context) -> Effect<Self, i64> {
-        Effect::reply(*total)
+    #[command]
+    fn get(total: &i64) -> i64 {
+        *total
     }
 }

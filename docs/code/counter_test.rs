@@ -6,7 +6,7 @@ use duractor_testkit::sim::{Nemesis, World, sim_test};
 async fn every_command_counts_once(world: World) {
     world.nemesis(Nemesis::default());
     for total in 1..=10 {
-        assert_eq!(world.ask::<Counter, _>("one", Add(1)).await.unwrap(), total);
+        assert_eq!(world.entity::<Counter>("one").add(1).await.unwrap(), total);
         world.advance(std::time::Duration::from_millis(500)).await;
     }
 }

@@ -10,7 +10,7 @@ fn app(node: NodeBuilder, _: &World) -> NodeBuilder {
 async fn no_deposit_is_lost(world: World) {
     world.clients(3, |world, client| async move {
         let account = if client == 0 { "alice" } else { "bob" };
-        let _ = world.ask::<Account, _>(account, Deposit { cents: 5 }).await;
+        let _ = world.entity::<Account>(account).deposit(5).await;
     });
     world.nemesis(Nemesis::default());
     world.advance(Duration::from_secs(1)).await;

@@ -1,4 +1,4 @@
-use duractor::activity::{ActivitySettings, Attempt, Finished};
+use duractor::activity::{ActivityError, ActivitySettings, Attempt, Finished, with_state};
 use duractor::prelude::*;
 
 #[derive(Event)]
@@ -8,10 +8,6 @@ enum InvoiceEvent {
     Failed { reason: String },
 }
 
-#[derive(Command)]
-#[command(reply = ())]
-struct Issue(u64);
-
 // The activity's input, and the type of its reply.
 #[derive(Command)]
 #[command(reply = String)]
@@ -19,28 +15,22 @@ struct Charge(u64);
 
 struct Invoice;
 
-impl EventSourced for Invoice {
-    const KIND: &'static str = "invoice";
-    type State = bool;
-    type Event = InvoiceEvent;
-    type Commands = (Issue, Finished<Charge>);
-
+#[entity(kind = "invoice")]
+impl Invoice {
     fn apply(is_issued: &mut bool, _: &InvoiceEvent) {
         *is_issued = true;
     }
-}
 
-impl Handle<Issue> for Invoice {
-    fn handle(&self, is_issued: &bool, Issue(cents): Issue, _: &Context) -> Effect<Self, ()> {
+    #[command]
+    fn issue(is_issued: &bool, cents: u64) -> Effect<Self, ()> {
         match is_issued {
             true => Effect::reply(()),
             false => Self::persist(InvoiceEvent::Issued).call(Charge(cents)).no_reply(),
         }
     }
-}
 
-impl Handle<Finished<Charge>> for Invoice {
-    fn handle(&self, _: &bool, charge: Finished<Charge>, _: &Context) -> Effect<Self, ()> {
+    #[handle]
+    fn charged(charge: Finished<Charge>) -> Effect<Self, ()> {
         let event = match charge.result {
             Ok(receipt) => InvoiceEvent::Paid { receipt },
             Err(failure) => InvoiceEvent::Failed { reason: failure.to_string() },
@@ -49,10 +39,11 @@ impl Handle<Finished<Charge>> for Invoice {
     }
 }
 
-fn with_invoices(node: NodeBuilder) -> NodeBuilder {
-    let charge = async |Charge(cents), attempt: Attempt| {
-        // `charge_card` is your payment provider's client. Its errors are retried.
-        Ok(charge_card(attempt.idempotency_key(), cents).await?)
-    };
-    node.register(Invoice).activity(ActivitySettings::default(), charge)
+// `Payments` is your payment provider's client. Its errors are retried.
+async fn charge(api: Payments, charge: Charge, attempt: Attempt) -> Result<String, ActivityError> {
+    Ok(api.charge(attempt.idempotency_key(), charge.0).await?)
+}
+
+fn with_invoices(node: NodeBuilder, payments: Payments) -> NodeBuilder {
+    node.register(Invoice).activity(ActivitySettings::default(), with_state(payments, charge))
 }

@@ -12,38 +12,21 @@ enum OrderEvent {
 
 use OrderEvent::{Paid, Placed};
 
-#[derive(Command)]
-#[command(reply = ())]
-struct Place {
-    customer: String,
-    cents: i64,
-}
-
-#[derive(Command)]
-#[command(reply = ())]
-struct Pay;
-
 struct Order;
 
-impl EventSourced for Order {
-    const KIND: &'static str = "order";
-    type State = bool;
-    type Event = OrderEvent;
-    type Commands = (Place, Pay);
-
+#[entity(kind = "order")]
+impl Order {
     fn apply(is_open: &mut bool, event: &OrderEvent) {
         *is_open = matches!(event, Placed { .. });
     }
-}
 
-impl Handle<Place> for Order {
-    fn handle(&self, _: &bool, Place { customer, cents }: Place, _: &Context) -> Effect<Self, ()> {
-        Self::persist(Placed { customer, cents }).reply(|_| ())
+    #[command]
+    fn place(customer: String, cents: i64) -> Effect<Self, ()> {
+        Self::persist(Placed { customer, cents }).no_reply()
     }
-}
 
-impl Handle<Pay> for Order {
-    fn handle(&self, _: &bool, _: Pay, _: &Context) -> Effect<Self, ()> {
-        Self::persist(Paid).reply(|_| ())
+    #[command]
+    fn pay() -> Effect<Self, ()> {
+        Self::persist(Paid).no_reply()
     }
 }

@@ -12,23 +12,7 @@ pub struct Placed {
     cents: u64,
 }
 
-#[derive(Command)]
-#[command(reply = ())]
-pub struct Charge {
-    cents: u64,
-}
-
 pub struct Order;
-
-impl EventSourced for Order {
-    const KIND: &'static str = "order";
-    type State = OrderState;
-    type Event = Placed;
-    type Commands = (Charge,);
-    fn apply(order: &mut OrderState, _: &Placed) {
-        order.number += 1;
-    }
-}
 
 #[derive(Event)]
 pub struct Moved {
@@ -37,24 +21,14 @@ pub struct Moved {
 
 pub struct Wallet;
 
-impl EventSourced for Wallet {
-    const KIND: &'static str = "wallet";
-    type State = u64;
-    type Event = Moved;
-    type Commands = (Charge,);
+#[entity(kind = "wallet")]
+impl Wallet {
     fn apply(cents: &mut u64, moved: &Moved) {
         *cents += moved.cents;
     }
-}
 
-impl Handle<Charge> for Wallet {
-    fn handle(&self, _: &u64, Charge { cents }: Charge, _: &Context) -> Effect<Self, ()> {
+    #[command]
+    pub fn charge(cents: u64) -> Effect<Self, ()> {
         Self::persist(Moved { cents }).no_reply()
-    }
-}
-
-impl Handle<Charge> for Order {
-    fn handle(&self, _: &OrderState, _: Charge, _: &Context) -> Effect<Self, ()> {
-        Effect::reply(())
     }
 }

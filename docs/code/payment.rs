@@ -30,34 +30,7 @@ enum Stage {
     Paid,
 }
 
-#[derive(Command)]
-#[command(reply = ())]
-struct Place {
-    cents: u64,
-}
-
-#[derive(Command)]
-#[command(reply = bool)]
-struct IsPaid;
-
 struct Order;
-
-impl EventSourced for Order {
-    const KIND: &'static str = "order";
-    type State = Stage;
-    type Event = OrderEvent;
-    type Commands = (Place, IsPaid, Finished<Charge>);
-
-    fn apply(stage: &mut Stage, event: &OrderEvent) {
-        *stage = if let OrderEvent::Paid { .. } = event { Stage::Paid } else { Stage::Placed };
-    }
-}
-
-impl Handle<IsPaid> for Order {
-    fn handle(&self, stage: &Stage, _: IsPaid, _: &Context) -> Effect<Self, bool> {
-        Effect::reply(*stage == Stage::Paid)
-    }
-}
 
 #[tokio::main]
 async fn run() -> Result<(), duractor::BoxError> {
@@ -65,9 +38,9 @@ async fn run() -> Result<(), duractor::BoxError> {
     let builder = with_payments(Node::builder(dir.path()), Payments::default());
     let node = builder.start().await?;
     let order = node.tenant(Tenant::new("acme")?).entity::<Order>("17")?;
-    order.ask(Place { cents: 500 }).await?;
+    order.place(500).await?;
     let paid = async {
-        while !order.ask(IsPaid).await? {}
+        while !order.is_paid().await? {}
         Ok::<_, AskError>(())
     };
     tokio::time::timeout(std::time::Duration::from_secs(60), paid).await??;

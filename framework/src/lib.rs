@@ -12,39 +12,22 @@
 //!     Added { by: i64 },
 //! }
 //!
-//! #[derive(Command)]
-//! #[command(reply = i64)]
-//! struct Add {
-//!     by: i64,
-//! }
-//!
-//! #[derive(Command)]
-//! #[command(reply = i64)]
-//! struct Get;
-//!
 //! struct Counter;
 //!
-//! impl EventSourced for Counter {
-//!     const KIND: &'static str = "counter";
-//!     type State = i64;
-//!     type Event = Changed;
-//!     type Commands = (Add, Get);
-//!
-//!     fn apply(state: &mut i64, event: &Changed) {
-//!         let Changed::Added { by } = event;
-//!         *state += by;
+//! #[entity(kind = "counter")]
+//! impl Counter {
+//!     fn apply(total: &mut i64, Changed::Added { by }: &Changed) {
+//!         *total += by;
 //!     }
-//! }
 //!
-//! impl Handle<Add> for Counter {
-//!     fn handle(&self, _: &i64, add: Add, _: &Context) -> Effect<Self, i64> {
-//!         Effect::persist(Changed::Added { by: add.by }).reply(|state| *state)
+//!     #[command]
+//!     fn add(by: i64) -> Effect<Self, i64> {
+//!         Self::persist(Changed::Added { by }).reply(|total| *total)
 //!     }
-//! }
 //!
-//! impl Handle<Get> for Counter {
-//!     fn handle(&self, state: &i64, _: Get, _: &Context) -> Effect<Self, i64> {
-//!         Effect::reply(*state)
+//!     #[command]
+//!     fn get(total: &i64) -> i64 {
+//!         *total
 //!     }
 //! }
 //!
@@ -54,8 +37,8 @@
 //! # let data = dir.path();
 //! let node = Node::builder(data).register(Counter).start().await?;
 //! let counter = node.entity::<Counter>("one")?;
-//! assert_eq!(counter.ask(Add { by: 2 }).await?, 2);
-//! assert_eq!(counter.ask(Get).await?, 2);
+//! assert_eq!(counter.add(2).await?, 2);
+//! assert_eq!(counter.get().await?, 2);
 //! node.shutdown().await;
 //! # Ok(())
 //! # }
@@ -70,12 +53,14 @@
 //!
 //! | To | Start with | More in |
 //! |---|---|---|
-//! | define an entity | [`EventSourced`], [`Handle`], [`Effect`] | [`entities`] |
+//! | define an entity | [`#[entity]`](macro@entity), [`Effect`] | [`entities`] |
+//! | implement an entity's traits by hand | [`EventSourced`], [`Handle`] | [`entities`] |
 //! | store only an entity's latest state | [`DurableState`] | [`entities`] |
 //! | define events and commands, and change them later | [`Event`], [`Command`] | [`codec`] |
 //! | test that a release reads the data of earlier ones | [`SchemaFile`] | [`schema`] |
 //! | send a command | [`Node::entity`], [`EntityRef`] | [`entities`] |
 //! | send a command from outside the cluster | [`Client`] | [`client`] |
+//! | handle an entity's own error | [`CommandError`] | |
 //! | decide whether to retry a failed command | [`AskError::commit_status`], [`AskError::is_transient`] | |
 //! | attach a correlation id or a trace context | [`Metadata`], [`Tracer`] | [`entities`] |
 //! | change several entities atomically | [`Node::transaction`] | [`transaction`] |
@@ -87,6 +72,7 @@
 //! | To | Start with | More in |
 //! |---|---|---|
 //! | call an outside system | [`NodeBuilder::activity`] | [`activity`] |
+//! | reply with the result of such a call | [`Effect::wait_for`] | [`activity`] |
 //! | write a long process as an async function | [`NodeBuilder::workflow`] | [`workflow`] |
 //! | keep values by key, without events | [`Store`](store::Store) | [`store`] |
 //! | follow one entity as it changes | [`EntityRef::watch`] | [`watch`] |

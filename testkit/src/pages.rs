@@ -9,11 +9,13 @@ macro_rules! pages {
 pages! {
     GettingStarted: "tutorial/getting-started.md",
     Concepts: "tutorial/concepts.md",
+    ComingFrom: "tutorial/coming-from.md",
     Entities: "guides/entities.md",
     SendingCommands: "guides/sending-commands.md",
     Evolution: "guides/evolution.md",
     Messages: "guides/messages.md",
     Activities: "guides/activities.md",
+    Waiting: "guides/waiting.md",
     Workflows: "guides/workflows.md",
     Transactions: "guides/transactions.md",
     Store: "guides/store.md",

@@ -13,7 +13,7 @@ use std::{
 use billing::{Charge, InvoiceNumbers, NextNumber};
 use duractor::{
     Client, Env, Node,
-    activity::{ActivitySettings, Attempt},
+    activity::{ActivityError, ActivitySettings, Attempt, with_state},
     config::Loader,
 };
 use tokio::{
@@ -40,6 +40,14 @@ fn directory(seeds: &str) -> PathBuf {
     env::temp_dir().join(format!("billing-{}", seeds.replace(|c: char| !c.is_ascii_digit(), "")))
 }
 
+/// A slow payment provider, which appends each call to a file.
+async fn charge(path: PathBuf, call: Charge, attempt: Attempt) -> Result<(), ActivityError> {
+    let line = format!("{} {} {}\n", call.invoice, call.cents, attempt.idempotency_key());
+    fs::File::options().create(true).append(true).open(path)?.write_all(line.as_bytes())?;
+    sleep(Duration::from_millis(500)).await;
+    Ok(())
+}
+
 /// Starts a node, and prints the leader and a new invoice number for each request.
 async fn serve(number: usize, seeds: String, mut requests: UnboundedReceiver<()>) -> Result<()> {
     let config = settings(&seeds)
@@ -49,18 +57,11 @@ async fn serve(number: usize, seeds: String, mut requests: UnboundedReceiver<()>
         .set("cluster.bootstrap_expect", "3")
         .load()?;
 
-    // A slow payment provider, which appends each call to a file.
-    let charge = move |Charge { invoice, cents }, attempt: Attempt| {
-        let path = directory(&seeds).join("charges");
-        async move {
-            let line = format!("{invoice} {cents} {}\n", attempt.idempotency_key());
-            fs::File::options().create(true).append(true).open(path)?.write_all(line.as_bytes())?;
-            sleep(Duration::from_millis(500)).await;
-            Ok(())
-        }
-    };
     let node = billing::register(Node::clustered(config))
-        .activity(ActivitySettings::default(), charge)
+        .activity(
+            ActivitySettings::default(),
+            with_state(directory(&seeds).join("charges"), charge),
+        )
         .start()
         .await?;
 

@@ -41,27 +41,8 @@ pub enum AccountEvent {
     Billed(u64),
 }
 
-/// Records usage that costs this many cents, and replies with the cost of all usage so far.
-#[derive(Command)]
-#[command(reply = u64)]
-pub struct Use(pub u64);
-
-/// Marks all usage as billed, and replies with the amount that was not billed before.
-#[derive(Command)]
-#[command(reply = u64)]
-pub struct Bill;
-
-/// Reads the account's state.
-#[derive(Command)]
-#[command(reply = Totals)]
-pub struct GetTotals;
-
-impl EventSourced for Account {
-    const KIND: &'static str = "account";
-    type State = Totals;
-    type Event = AccountEvent;
-    type Commands = (Use, Bill, GetTotals);
-
+#[entity(kind = "account")]
+impl Account {
     fn apply(totals: &mut Totals, event: &AccountEvent) {
         match event {
             AccountEvent::Used(cents) => totals.used += cents,
@@ -73,25 +54,25 @@ impl EventSourced for Account {
     fn settings(&self) -> EntitySettings {
         EntitySettings::default().snapshot_every(20)
     }
-}
 
-impl Handle<Use> for Account {
-    fn handle(&self, _: &Totals, Use(cents): Use, _: &Context) -> Effect<Self, u64> {
+    /// Records usage that costs this many cents, and replies with the cost of all usage so far.
+    #[command(name = "Use")]
+    pub fn record_usage(cents: u64) -> Effect<Self, u64> {
         // The reply is sent once the event is on the disks of two of the three nodes.
         Self::persist(AccountEvent::Used(cents)).reply(|totals| totals.used)
     }
-}
 
-impl Handle<Bill> for Account {
-    fn handle(&self, totals: &Totals, _: Bill, _: &Context) -> Effect<Self, u64> {
+    /// Marks all usage as billed, and replies with the amount that was not billed before.
+    #[command]
+    pub fn bill(totals: &Totals) -> Effect<Self, u64> {
         let cents = totals.used - totals.billed;
         Self::persist(AccountEvent::Billed(cents)).reply_with(cents)
     }
-}
 
-impl Handle<GetTotals> for Account {
-    fn handle(&self, totals: &Totals, _: GetTotals, _: &Context) -> Effect<Self, Totals> {
-        Effect::reply(*totals)
+    /// Reads the account's state.
+    #[command]
+    pub fn get_totals(totals: &Totals) -> Totals {
+        *totals
     }
 }
 
@@ -122,6 +103,7 @@ impl Workflow for Invoice {
 
     // Each step's result is stored. If the node dies, another one continues at the same step.
     async fn run(self, flow: Flow) -> Result<u64, StepError> {
+        // `Bill` is the struct that `#[entity]` generates for the method `bill`.
         let cents = flow.ask::<Account, _>(&self.account, Bill).await?;
         flow.call(Charge { invoice: flow.key(), cents }).await?;
         Ok(cents)

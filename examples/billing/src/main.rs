@@ -14,7 +14,7 @@ mod cluster;
 
 use std::{cell::Cell, collections::BTreeSet, env, fs, path::Path, process, time::Duration};
 
-use billing::{Account, GetTotals, Invoice, Totals, Use};
+use billing::{Account, AccountCommands, Invoice, Totals};
 use cluster::Cluster;
 use duractor::{
     Client, RequestId,
@@ -22,7 +22,7 @@ use duractor::{
 };
 use tokio::time::{Instant, sleep};
 
-type Result<T> = std::result::Result<T, duractor::BoxError>;
+type Result<T, E = duractor::BoxError> = std::result::Result<T, E>;
 /// The number of each started invoice, with its account.
 type Invoices = Vec<(String, u64)>;
 
@@ -122,7 +122,7 @@ async fn check(client: &Client, used: u64, invoices: &Invoices, calls: &Path) ->
         amounts.push((number, cents));
     }
     for (account, billed) in billed.into_iter().enumerate() {
-        let ask = client.entity::<Account>(&account.to_string())?.ask(GetTotals);
+        let ask = client.entity::<Account>(&account.to_string())?.get_totals();
         let totals = ask.with_generated_request_id().timeout(TIMEOUT).await?;
         let due = Totals { used, billed };
         ensure!(totals == due, "account {account} has {totals:?} instead of {due:?}");
@@ -159,7 +159,7 @@ impl Load {
                 // With a request id, the client retries through crashes and the write counts once.
                 let id = RequestId::new(&format!("round-{round}"))?;
                 let account = client.entity::<Account>(&account.to_string())?;
-                writes.push(account.ask(Use(1)).request_id(id).timeout(TIMEOUT));
+                writes.push(account.record_usage(1).request_id(id).timeout(TIMEOUT));
             }
             for (account, used) in client.ask_all(writes).await.into_iter().enumerate() {
                 let used = used?;

@@ -22,28 +22,20 @@ use std::{error::Error, pin::pin, time::Duration};
 use tokio::{signal::ctrl_c, time::timeout};
 
 #[derive(Event)] struct Added(u64);
-#[derive(Command)] #[command(reply = u64)] struct Add(u64);
 
 struct Counter;
-impl EventSourced for Counter {
-    const KIND: &'static str = "counter";
-    type State = u64;
-    type Event = Added;
-    type Commands = (Add,);
+#[entity(kind = "counter")]
+impl Counter {
     fn apply(total: &mut u64, Added(by): &Added) { *total += by }
-}
-impl Handle<Add> for Counter {
-    fn handle(&self, _: &u64, Add(by): Add, _: &Context) -> Effect<Self, u64>
-    { Self::persist(Added(by)).reply(|total| *total) }
+    #[command] fn add(by: u64) -> Effect<Self, u64> { Self::persist(Added(by)).reply(|total| *total) }
 }
 
 #[tokio::main] async fn main() -> Result<(), Box<dyn Error>> {
     let node = Node::from_args()?.register(Counter).start().await?;
     let (counter, mut stop) = (node.entity::<Counter>("one")?, pin!(ctrl_c()));
     while timeout(Duration::from_millis(500), &mut stop).await.is_err() {
-        // `once` adds a request ID, so the command is retried for up to a minute and counts only
-        // once.
-        let total = counter.ask(Add(1)).with_generated_request_id().timeout(Duration::from_secs(60)).await?;
+        // With a request id, the command is retried for up to a minute and counts only once.
+        let total = counter.add(1).with_generated_request_id().timeout(Duration::from_secs(60)).await?;
         println!("{total}: {}", node.cluster().map(|cluster| seen(&counter, cluster)).unwrap_or_default());
     }
     Ok(node.shutdown().await)

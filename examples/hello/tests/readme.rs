@@ -1,6 +1,10 @@
 //! Checks that the README shows this example verbatim, and runs the invoice that it links to.
 
-use std::{io, sync::Mutex, time::Duration};
+use std::{
+    io,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use duractor::{BoxError, Seq};
 
@@ -22,23 +26,34 @@ fn readme_shows_this_code() {
     );
 }
 
-/// The idempotency key of each attempt.
-static KEYS: Mutex<Vec<String>> = Mutex::new(Vec::new());
+#[test]
+fn counter_fits_in_18_lines() {
+    let lines = shown().lines().map(str::trim).take_while(|line| *line != "#[tokio::main]");
+    let count = lines.filter(|line| !line.is_empty() && !line.starts_with("//")).count();
+    assert!(count <= 18, "the counter has {count} lines of code before `main`");
+}
 
-/// Fails once, and then returns a receipt.
-async fn charge_card(key: &str, cents: u64) -> io::Result<String> {
-    let mut keys = KEYS.lock().expect("no holder panics");
-    keys.push(key.to_owned());
-    if keys.len() == 1 { Err(io::ErrorKind::TimedOut.into()) } else { Ok(cents.to_string()) }
+/// A payment provider that records the idempotency key of each attempt.
+#[derive(Clone, Default)]
+struct Payments(Arc<Mutex<Vec<String>>>);
+
+impl Payments {
+    /// Fails once, and then returns a receipt.
+    async fn charge(&self, key: &str, cents: u64) -> io::Result<String> {
+        let mut keys = self.0.lock().expect("no holder panics");
+        keys.push(key.to_owned());
+        if keys.len() == 1 { Err(io::ErrorKind::TimedOut.into()) } else { Ok(cents.to_string()) }
+    }
 }
 
 #[tokio::test]
 async fn readme_activity_retries_with_one_key() -> Result<(), BoxError> {
     let dir = tempfile::tempdir()?;
-    let node = with_invoices(Node::builder(dir.path())).start().await?;
+    let payments = Payments::default();
+    let node = with_invoices(Node::builder(dir.path()), payments.clone()).start().await?;
     let invoice = node.entity::<Invoice>("17")?;
-    invoice.ask(Issue(500)).await?;
-    invoice.ask(Issue(500)).await?;
+    invoice.issue(500).await?;
+    invoice.issue(500).await?;
     let second_event = async {
         loop {
             if let Some(it) = invoice.history(Seq(1), 100).await?.into_iter().nth(1) {
@@ -50,7 +65,7 @@ async fn readme_activity_retries_with_one_key() -> Result<(), BoxError> {
     let event = tokio::time::timeout(Duration::from_secs(60), second_event).await??;
     assert!(matches!(event, InvoiceEvent::Paid { receipt } if receipt == "500"));
     node.shutdown().await;
-    let keys = KEYS.lock().expect("no holder panics");
+    let keys = payments.0.lock().expect("no holder panics");
     assert_eq!(*keys, [&*keys[0]; 2]);
     Ok(())
 }

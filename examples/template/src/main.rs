@@ -18,7 +18,7 @@ use tokio::{
 };
 use tracing_subscriber::{fmt, prelude::*};
 
-use crate::counter::{Add, Counter};
+use crate::counter::{Counter, CounterCommands};
 
 #[tokio::main]
 async fn main() -> ExitCode {
@@ -61,9 +61,9 @@ async fn increment(
     let ask = match headers.get("idempotency-key") {
         Some(header) => {
             let id = RequestId::new(header.to_str().map_err(bad_request)?).map_err(bad_request)?;
-            counter.ask(Add(1)).request_id(id)
+            counter.add(1).request_id(id)
         }
-        None => counter.ask(Add(1)).with_generated_request_id(),
+        None => counter.add(1).with_generated_request_id(),
     };
     ask.await.map(Json).map_err(failed)
 }

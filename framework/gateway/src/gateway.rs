@@ -53,7 +53,7 @@ const NO_SHAPE: &str = "one of its types has a hand-written encoding or an untra
 ///
 /// async fn authorize(access: Access) -> Result<Metadata, Denied> {
 ///     match access.command::<Add>() {
-///         Some(Add(by)) if by < 0 => Err(Denied::Forbidden),
+///         Some(Add { by }) if by < 0 => Err(Denied::Forbidden),
 ///         _ => Ok(Metadata::new()),
 ///     }
 /// }

@@ -182,7 +182,7 @@ impl<E: EventSourced> EntityRef<E> {
     /// # use duractor::prelude::*;
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/code/counter.rs"));
     /// # fn example(node: &Node) -> Result<(), AskError> {
-    /// node.entity::<Counter>("visits")?.tell(Add(1))?;
+    /// node.entity::<Counter>("visits")?.tell(Add { by: 1 })?;
     /// # Ok(()) }
     /// # fn main() {}
     /// ```

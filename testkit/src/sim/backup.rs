@@ -83,11 +83,11 @@ impl World {
     /// # fn main() {
     /// let sim = Sim::new(|node, _: &World| node.register(Counter));
     /// let outcome = sim.run(7, async |world: World| {
-    ///     assert_eq!(world.ask::<Counter, _>("visits", Add(1)).await.ok(), Some(1));
+    ///     assert_eq!(world.entity::<Counter>("visits").add(1).await.ok(), Some(1));
     ///     let backup = world.back_up().await;
-    ///     assert_eq!(world.ask::<Counter, _>("visits", Add(10)).await.ok(), Some(11));
+    ///     assert_eq!(world.entity::<Counter>("visits").add(10).await.ok(), Some(11));
     ///     world.restore(&backup).await;
-    ///     assert_eq!(world.ask::<Counter, _>("visits", Add(1)).await.ok(), Some(2));
+    ///     assert_eq!(world.entity::<Counter>("visits").add(1).await.ok(), Some(2));
     /// });
     /// outcome.passed();
     /// # }

@@ -157,6 +157,7 @@ fn pages_match_included_example_code() {
         ("docs/guides/entities.md", "docs/code/seat.rs"),
         ("docs/tutorial/getting-started.md", "docs/code/article.rs"),
         ("docs/guides/testing.md", "docs/code/deposits.rs"),
+        ("docs/guides/waiting.md", "docs/code/bank.rs"),
         ("README.md", "docs/code/counter.rs"),
         ("README.md", "docs/code/counter_test.rs"),
     ];
@@ -166,6 +167,17 @@ fn pages_match_included_example_code() {
             "{page} does not contain the current text of {code}"
         );
     }
+}
+
+/// Counts the activity's input and function, and the two handlers.
+#[test]
+fn withdrawal_fits_in_25_lines() {
+    let bank = read("docs/code/bank.rs");
+    let items = ["struct Clear ", "fn clear(", "fn withdraw(", "fn cleared("];
+    let items = items.map(|item| bank.split("\n\n").find(|it| it.contains(item)).unwrap());
+    let lines = items.into_iter().flat_map(str::lines);
+    let count = lines.filter(|line| !line.trim().starts_with("//")).count();
+    assert!(count <= 25, "the withdrawal has {count} lines of code");
 }
 
 #[test]

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use billing::{Account, Charge, GetTotals, Invoice, InvoiceNumbers, NextNumber, Use};
+use billing::{Account, AccountCommands, Charge, Invoice, InvoiceNumbers, NextNumber};
 use duractor::{
     NodeBuilder,
     activity::{ActivitySettings, Attempt},
@@ -50,7 +50,7 @@ async fn usage_is_charged_once_despite_crashes(world: World) {
     let account = world.entity::<Account>("ada");
     let mut invoices = BTreeSet::new();
     for cents in 1..=6 {
-        account.ask(Use(cents)).await.unwrap();
+        account.record_usage(cents).await.unwrap();
         let number = invoice_number(&world).await;
         let start = Start(Invoice { account: "ada".into() });
         world.ask::<Run<Invoice>, _>(&number, start).await.unwrap();
@@ -64,7 +64,7 @@ async fn usage_is_charged_once_despite_crashes(world: World) {
         };
         world.until("the invoice is paid", Duration::from_secs(120), is_paid).await;
     }
-    let totals = account.ask(GetTotals).await.unwrap();
+    let totals = account.get_totals().await.unwrap();
     assert_eq!((totals.used, totals.billed), (21, 21));
     let charges = world.shared("provider", Provider::default).lock().unwrap().clone();
     assert_eq!((charges.len(), charges.values().sum()), (6, 21));

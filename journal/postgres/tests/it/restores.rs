@@ -28,7 +28,7 @@ fn ann() -> EntityId {
 
 async fn add(node: &Node, id: &str) -> i64 {
     let id = RequestId::new(id).unwrap();
-    node.entity::<Counter>("a").unwrap().ask(Add(1)).request_id(id).await.unwrap()
+    node.entity::<Counter>("a").unwrap().ask(Add { by: 1 }).request_id(id).await.unwrap()
 }
 
 /// Backs up another database, with a split and an erasure. Returns the time of the first of two
@@ -44,7 +44,7 @@ async fn back_up(site: &mut Site) -> (Location, Timestamp) {
     let backup = Backup::start(&node, location.clone(), &BackupSection::default());
     count_to(&node, 1).await;
     add(&node, "secret-1").await;
-    node.entity::<Compact>("ann").unwrap().ask(Add(1)).await.unwrap();
+    node.entity::<Compact>("ann").unwrap().ask(Add { by: 1 }).await.unwrap();
     node.cluster().unwrap().split(SHARD, "a test").await.unwrap();
     let time = backup.flush().await.unwrap();
     count_to(&node, 2).await;

@@ -183,7 +183,7 @@ async fn drill(seed: u64) -> Result<Vec<Duration>, String> {
             let reply = loop {
                 sleep(SECOND / 10).await;
                 nodes[n % 3].check_running().map_err(|error| error.to_string())?;
-                match counter.ask(Add(1)).request_id(id.clone()).await {
+                match counter.ask(Add { by: 1 }).request_id(id.clone()).await {
                     Ok(reply) => break reply,
                     Err(error) if began.elapsed() > 40 * SECOND => {
                         return Err(format!("request {total} of client {n}: {error}"));

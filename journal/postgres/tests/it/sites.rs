@@ -49,7 +49,7 @@ async fn standby_follows_through_a_failover_only_if_a_node_saw_it() {
     let (standby, site) = start(&places[1], "b", "a", link.clone()).await;
     let add = async |node: &Node| {
         let counter = node.entity::<Counter>("k").unwrap();
-        counter.ask(Add(1)).with_generated_request_id().await.unwrap()
+        counter.ask(Add { by: 1 }).with_generated_request_id().await.unwrap()
     };
     let id = EntityId::new("counter", "k").unwrap();
     let copied = async || standby.journal().head(&id).await.ok().map(|head| head.last_seq.0);

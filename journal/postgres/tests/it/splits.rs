@@ -232,7 +232,7 @@ async fn nodes_serve_commands_and_queries_across_splits(store: &Store) {
     let add = async || {
         for key in 0..16 {
             let counter = nodes[key % 3].entity::<Counter>(&key.to_string()).unwrap();
-            counter.ask(Add(1)).with_generated_request_id().await.unwrap();
+            counter.ask(Add { by: 1 }).with_generated_request_id().await.unwrap();
         }
     };
     for (total, shard) in (1..).zip([0, 6, 3]) {

@@ -42,7 +42,7 @@ impl EventSourced for Compact {
 }
 
 impl Handle<Add> for Compact {
-    fn handle(&self, _: &i64, Add(by): Add, _: &Context) -> Effect<Self, i64> {
+    fn handle(&self, _: &i64, Add { by }: Add, _: &Context) -> Effect<Self, i64> {
         Self::persist(Added(by)).reply(|total| *total)
     }
 }
@@ -135,6 +135,6 @@ pub(crate) async fn wait_owned(nodes: &[Node], shares: &[usize]) {
 pub(crate) async fn count_to(node: &Node, total: i64) {
     for key in (0..KEYS).map(|key| key.to_string()) {
         let counter = node.entity::<Compact>(&key).unwrap();
-        assert_eq!(counter.ask(Add(1)).with_generated_request_id().await.unwrap(), total);
+        assert_eq!(counter.ask(Add { by: 1 }).with_generated_request_id().await.unwrap(), total);
     }
 }

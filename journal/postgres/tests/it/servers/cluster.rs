@@ -26,7 +26,8 @@ async fn data_outlives_all_nodes() {
     let mut events = nodes[2].events_of(EventQuery::of::<Counter>()).live();
     let mut transaction = nodes[1].transaction();
     for key in 0..8 {
-        let _ = transaction.ask(&nodes[1].entity::<Counter>(&key.to_string()).unwrap(), Add(5));
+        let _ =
+            transaction.ask(&nodes[1].entity::<Counter>(&key.to_string()).unwrap(), Add { by: 5 });
     }
     transaction.run().await.unwrap();
     for _ in 0..8 {
@@ -114,7 +115,7 @@ async fn request_ids_resolve_lost_commits_and_the_node_survives_an_outage() {
     for (total, fault) in (1..).zip([Fault::LoseReply, Fault::LoseCommit, Fault::Delay]) {
         *proxy.fault.lock().unwrap() = Some(fault);
         let id = RequestId::new(&format!("marked-request-{total}")).unwrap();
-        assert_eq!(counter.ask(Add(1)).request_id(id).await.unwrap(), total);
+        assert_eq!(counter.ask(Add { by: 1 }).request_id(id).await.unwrap(), total);
         assert!(proxy.fault.lock().unwrap().is_none());
         proxy.deliver_delayed().await;
     }
@@ -141,7 +142,7 @@ async fn an_encrypted_backup_restores_to_the_embedded_journal_without_erased_ent
         server.write("keys", &(0..32).map(|n| format!("{:02x}", n * 7)).collect::<String>());
     let nodes = site.start_three().await;
     count_to(&nodes[0], 1).await;
-    nodes[0].entity::<Compact>("ann").unwrap().ask(Add(1)).await.unwrap();
+    nodes[0].entity::<Compact>("ann").unwrap().ask(Add { by: 1 }).await.unwrap();
     let url = format!("file://{}/backups", dir.path().display());
     let location = Location::open(&url, nodes[0].keyring(), Env::production()).unwrap();
     let start = |node| Backup::start(node, location.clone(), &BackupSection::default());
@@ -166,6 +167,6 @@ async fn an_encrypted_backup_restores_to_the_embedded_journal_without_erased_ent
     let builder = Node::builder(restored).encryption(nodes[0].keyring().unwrap());
     let node = builder.register(Counter).register(Compact).start().await.unwrap();
     count_to(&node, 3).await;
-    node.entity::<Compact>("ann").unwrap().ask(Add(1)).await.unwrap_err();
+    node.entity::<Compact>("ann").unwrap().ask(Add { by: 1 }).await.unwrap_err();
     node.shutdown().await;
 }

@@ -111,7 +111,7 @@ async fn a_promotion_behind_a_hung_host_keeps_the_lineage() {
 /// Adds an event, and returns the position and the epoch of every event.
 async fn add(node: &Node) -> Vec<(Position, Term)> {
     let counter = node.entity::<Counter>("a").unwrap();
-    counter.ask(Add(1)).with_generated_request_id().await.unwrap();
+    counter.ask(Add { by: 1 }).with_generated_request_id().await.unwrap();
     let queried: Vec<_> = node.events_of(EventQuery::of::<Counter>()).try_collect().await.unwrap();
     let records = node.journal().replay(counter.id(), ReplayRange::ALL).try_concat().await.unwrap();
     assert_eq!(queried.len(), records.len());
