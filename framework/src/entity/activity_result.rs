@@ -185,6 +185,11 @@ impl<A: Command<Reply: fmt::Debug> + fmt::Debug> fmt::Debug for Finished<A> {
 
 impl<C: Command, A: Command> Resumed<C, A> {
     const COMPOSED_NAME: &'static Name = &Name::of(&[A::NAME, INFIX, C::NAME]);
+
+    /// Creates the command, to test its handler.
+    pub fn new(input: A, result: Result<A::Reply, ActivityFailure>) -> Self {
+        Self { input, result, command: PhantomData }
+    }
 }
 
 impl<C: Command, A: Command> Command for Resumed<C, A> {
@@ -199,7 +204,7 @@ impl<C: Command, A: Command> Command for Resumed<C, A> {
 
     fn decode(version: u16, payload: &[u8]) -> Result<Self, CodecError> {
         let Finished { input, result } = Finished::decode(version, payload)?;
-        Ok(Self { input, result, command: PhantomData })
+        Ok(Self::new(input, result))
     }
 
     fn layouts() -> Vec<Layout> {

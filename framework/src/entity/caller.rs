@@ -21,6 +21,11 @@ pub enum CommandError<X> {
 }
 
 impl<X> CommandError<X> {
+    /// Returns whether there is no reply, and a retry may get one. See [`AskError::is_transient`].
+    pub fn is_transient(&self) -> bool {
+        matches!(self, Self::Failed(error) if error.is_transient())
+    }
+
     /// Returns the entity's own error, if it replied with one.
     pub fn rejected(self) -> Option<X> {
         match self {
@@ -56,6 +61,13 @@ impl<A> TryAsk<A> {
     /// Wraps an ask, such as that of [`EntityRef::ask`](crate::EntityRef::ask).
     pub fn new(ask: A) -> Self {
         Self(ask)
+    }
+
+    /// Returns the plain ask, which leaves the entity's own error in the reply. Use it for
+    /// [`stale`](crate::Ask::stale), [`with_token`](crate::Ask::with_token) and
+    /// [`ask_all`](crate::Node::ask_all).
+    pub fn unflatten(self) -> A {
+        self.0
     }
 }
 

@@ -524,13 +524,6 @@ pub(crate) use recipient;
 
 recipient!(EntityRef, Ask);
 
-impl<E: Handle<C>, C: Command> TryAsk<Ask<E, C>> {
-    /// See [`Ask::stale`]. The entity's own error stays in the reply.
-    pub fn stale(self) -> AskStale<E, C> {
-        self.0.stale()
-    }
-}
-
 impl<E: Handle<C>, C: Command> Ask<E, C> {
     ask_options!();
 

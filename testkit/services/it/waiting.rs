@@ -186,7 +186,7 @@ fn retry_joins_the_call_and_gets_the_reply_after_a_failover() {
                 ask.metadata(metadata.clone().with_request_digest(digest))
             };
             let error = withdraw(b"1").timeout(millis(100)).await.unwrap_err();
-            assert!(matches!(error, CommandError::Failed(AskError::Timeout { .. })), "{error:?}");
+            assert!(error.is_transient(), "{error:?}");
             let reused = |error: &str| assert_mentions(error, &["used for another command"]);
             reused(&account.add(1).request_id(id("w")).await.unwrap_err().to_string());
             let is_reused =
@@ -337,8 +337,24 @@ fn lookup_keeps_the_order_and_a_failed_one_has_no_effect() {
         assert!(account.buy("900".into()).timeout(millis(100)).await.is_err());
         let crashed = account.buy("a".into()).await;
         assert!(matches!(crashed, Err(CommandError::Failed(AskError::Crashed { .. }))));
-        assert!(matches!(account.buy("1".into()).stale().await, Err(AskError::NotARead { .. })));
+        assert!(matches!(
+            account.buy("1".into()).unflatten().stale().await,
+            Err(AskError::NotARead { .. })
+        ));
         world.advance(secs(2)).await;
         assert_eq!(account.balance().await.unwrap(), 699);
     });
+}
+
+#[test]
+fn entity_test_kit_runs_a_command_that_waits() {
+    let (settings, keys) = (ActivitySettings::default(), Keys::default());
+    let builder = EntityTestKit::builder(Account).given_events([Moved(500)]);
+    let mut kit =
+        builder.activity(settings, with_state(keys, clear)).activity(settings, audit).start();
+    let withdrawal = kit.run(Withdraw { cents: 200, shared: false });
+    assert!(withdrawal.is_waiting());
+    assert_eq!(withdrawal.calls::<Clear>().len(), 1);
+    assert_eq!(kit.advance(secs(1)).events(), [Moved(-200)]);
+    assert_eq!(withdrawal.reply(), &Ok(300));
 }

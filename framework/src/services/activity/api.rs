@@ -115,8 +115,8 @@ impl ActivitySettings {
 /// ```
 pub fn with_state<S: Clone, A, F>(
     state: S,
-    run: impl Fn(S, A, Attempt) -> F,
-) -> impl Fn(A, Attempt) -> F {
+    run: impl Fn(S, A, Attempt) -> F + Clone,
+) -> impl Fn(A, Attempt) -> F + Clone {
     move |input, attempt| run(state.clone(), input, attempt)
 }
 
