@@ -96,6 +96,26 @@ pub use stats::{JournalStats, Lag, ReplicaStats};
 pub use tenant::{InvalidTenant, Tenant};
 pub use transport::{Member, NodeId, Transport};
 
+/// Helpers for the tests of Duractor's crates. They can change in any release.
+#[cfg(feature = "contract")]
+#[doc(hidden)]
+pub mod __private {
+    use futures_util::future::BoxFuture;
+
+    /// Runs jobs on the calling thread and workers as tasks, so that Tokio's clock can be paused.
+    pub struct Inline;
+
+    impl crate::env::Offload for Inline {
+        fn run(&self, job: Box<dyn FnOnce() + Send>) {
+            job();
+        }
+
+        fn worker(&self, _: &str, work: BoxFuture<'static, ()>) {
+            tokio::spawn(work);
+        }
+    }
+}
+
 // Former names.
 #[doc(hidden)]
 #[allow(deprecated, reason = "re-exports the aliases")]

@@ -1,8 +1,8 @@
 //! Tests of what stale reads return after a crash, and of the errors of reads.
 
 use duractor_journal::{
+    __private::Inline,
     disk::crash::{CrashDisk, Keep},
-    env::Offload,
 };
 
 use crate::common::*;
@@ -12,19 +12,6 @@ struct Flag(bool);
 
 impl Storable for Flag {
     const KIND: &'static str = "flag";
-}
-
-/// Runs blocking work on the test's runtime, whose clock can then be paused.
-struct Inline;
-
-impl Offload for Inline {
-    fn run(&self, job: Box<dyn FnOnce() + Send>) {
-        job();
-    }
-
-    fn worker(&self, _: &str, work: BoxFuture<'static, ()>) {
-        tokio::spawn(work);
-    }
 }
 
 fn voters() -> BTreeSet<Member> {

@@ -3,21 +3,7 @@
 use std::sync::Arc;
 
 use duractor::{Env, Timestamp};
-use duractor_journal::env::{Clock, Offload};
-use futures_util::future::BoxFuture;
-
-/// Runs the log's workers as tasks, so that they follow the paused clock.
-struct Inline;
-
-impl Offload for Inline {
-    fn run(&self, job: Box<dyn FnOnce() + Send>) {
-        job();
-    }
-
-    fn worker(&self, _: &str, work: BoxFuture<'static, ()>) {
-        tokio::spawn(work);
-    }
-}
+use duractor_journal::{__private::Inline, env::Clock};
 
 pub(crate) fn inline_env() -> Env {
     Env { offload: Arc::new(Inline), ..Env::production() }

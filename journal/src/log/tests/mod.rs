@@ -60,6 +60,7 @@ use super::{
     write::writer::Writer,
 };
 use crate::{
+    __private::Inline,
     EventRecord, Journal, LogJournal,
     contract::Random,
     disk::{
@@ -76,19 +77,6 @@ use crate::{
     probe::Probe,
     record::{AppendBatch, NewEvent, Request, RequestId},
 };
-
-/// Runs all jobs on the calling thread.
-struct Inline;
-
-impl Offload for Inline {
-    fn run(&self, job: Box<dyn FnOnce() + Send>) {
-        job();
-    }
-
-    fn worker(&self, _: &str, work: BoxFuture<'static, ()>) {
-        tokio::spawn(work);
-    }
-}
 
 struct Counter(std::sync::atomic::AtomicU64);
 

@@ -6,9 +6,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use duractor_journal::{EntityId, Env, Seq, Timestamp, disk::crash::CrashDisk, env::Offload};
+use duractor_journal::{__private::Inline, EntityId, Env, Seq, Timestamp, disk::crash::CrashDisk};
 use duractor_snapshot::{RedbSnapshots, Snapshot, SnapshotError, SnapshotOptions};
-use futures_util::future::BoxFuture;
 
 /// A deterministic random number generator (splitmix64).
 pub(crate) struct Random(pub(crate) u64);
@@ -31,19 +30,6 @@ impl Random {
 pub(crate) fn crashed(disk: &CrashDisk, random: &mut Random) -> CrashDisk {
     let keep = random.below(3);
     disk.copy_with(|| keep == 0 || keep == 1 && random.below(2) == 0)
-}
-
-/// Runs jobs inline and workers as tasks.
-struct Inline;
-
-impl Offload for Inline {
-    fn run(&self, job: Box<dyn FnOnce() + Send>) {
-        job();
-    }
-
-    fn worker(&self, _name: &str, work: BoxFuture<'static, ()>) {
-        tokio::spawn(work);
-    }
 }
 
 pub(crate) fn path() -> PathBuf {
