@@ -45,7 +45,11 @@ use crate::{
 /// Most commands use the admin API of any one node. Give its address with --at or DURACTOR_AT, and
 /// a token in DURACTOR_ADMIN_TOKEN.
 #[derive(Parser)]
-#[command(name = "duractor", version = duractor_admin::build_info::LONG_VERSION, after_long_help = EXIT_CODES)]
+#[command(
+    name = "duractor",
+    version = duractor_admin::build_info::LONG_VERSION,
+    after_long_help = EXIT_CODES
+)]
 pub(crate) struct Cli {
     #[command(subcommand)]
     command: Command,
