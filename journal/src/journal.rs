@@ -18,7 +18,7 @@ use crate::{
     changes::{Changes, Hold},
     encryption::KeyUsage,
     error::JournalError,
-    follow::{Backlog, Filter, Page, Pages},
+    follow::{Backlog, Filter, Pages, pages_of},
     id::{EntityId, Position, Seq, ShardId, Term},
     purger::Purger,
     record::{AppendBatch, EventRecord, Limits},
@@ -635,12 +635,22 @@ pub trait Journal: Send + Sync + 'static {
     ///
     /// The pages advance even if nothing matches, and reach the [`end`](Journal::end) without
     /// further writes.
+    ///
+    /// The default reads the records from `tail`. In a wrapper, it also reads the wrapped journal's
+    /// pages, to advance past commits that have no records. It stops short of the end, until the
+    /// next event, if `tail` omits the shard's last record: because the wrapper hides that record,
+    /// or because it was deleted between the two reads. A wrapper should therefore forward this
+    /// method if it can, which also uses the wrapped journal's indexes.
     fn follow(&self, shard: ShardId, filter: Filter, after: Position) -> Pages {
-        self.tail(shard, after).map_ok(move |records| Page::of(records, &filter)).boxed()
+        let wrapped = self.inner().map(|inner| inner.follow(shard, Filter::default(), after));
+        pages_of(self.tail(shard, after), wrapped, filter, after)
     }
 
     /// Returns a position at or after every record of the shard that is readable on this node, and
-    /// before every later one. The default returns [`JournalError::Unavailable`].
+    /// before every later one.
+    ///
+    /// Queries and consistency tokens need this, so the [contract](crate::contract) requires it.
+    /// The default returns [`JournalError::Unavailable`].
     fn end(&self, shard: ShardId) -> BoxFuture<'static, Result<Position, JournalError>> {
         match self.inner() {
             Some(inner) => inner.end(shard),

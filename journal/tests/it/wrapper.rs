@@ -1,14 +1,19 @@
 //! Tests that a wrapper which implements `Journal::inner` has every capability of the journal that
-//! it wraps.
+//! it wraps, and meets the contract.
 
 use std::{
     collections::BTreeSet,
     panic::{catch_unwind, resume_unwind},
+    sync::Arc,
     time::Duration,
 };
 
-use duractor_journal::{encryption::KeyUsage, *};
-use futures_util::future::BoxFuture;
+use duractor_journal::{
+    __private::Inline, contract::Provider, disk::crash::CrashDisk, encryption::KeyUsage,
+    follow::Filter, *,
+};
+use futures_util::{FutureExt, StreamExt, TryStreamExt, future::BoxFuture};
+use tokio::sync::Semaphore;
 
 /// The defaulted methods that call the wrapper's own methods. The documentation of `Journal` lists
 /// them too.
@@ -26,7 +31,7 @@ const DERIVED: [&str; 9] = [
 
 const SHARD: ShardId = ShardId(3);
 
-type Pending<T> = BoxFuture<'static, Result<T, JournalError>>;
+pub(crate) type Pending<T> = BoxFuture<'static, Result<T, JournalError>>;
 
 fn entity() -> EntityId {
     EntityId::new("order", "1").unwrap()
@@ -150,8 +155,107 @@ fn every_defaulted_method_is_a_capability_or_derived() {
             is_required || listed.remove(&name),
             "make `{name}` delegate to `inner` and list it as a capability, or list it as derived"
         );
-        let bypasses = DERIVED.contains(&name) && method.contains(".inner()");
+        // `follow` takes only positions from the wrapped journal.
+        let bypasses = DERIVED.contains(&name) && name != "follow" && method.contains(".inner()");
         assert!(!bypasses, "`{name}` is derived, so it must call the wrapper's own methods");
     }
     assert!(listed.is_empty(), "these are not defaulted methods: {listed:?}");
+}
+
+/// Forwards the required methods except `tail` to the first field, and returns it from `inner`.
+macro_rules! forward_required {
+    () => {
+        fn inner(&self) -> Option<&dyn Journal> {
+            Some(&*self.0)
+        }
+
+        forward_required! {
+            limits() -> Limits;
+            shards() -> u16;
+            claim(shard: ShardId) -> Pending<Term>;
+            submit_with(batch: AppendBatch, ack: Ack, done: AppendDone) -> ();
+            submit_all(batches: Vec<AppendBatch>, done: AtomicAppendCallback) -> ();
+            replay(entity: &EntityId, range: ReplayRange) -> RecordChunks;
+            head(entity: &EntityId) -> Pending<Head>;
+            delete_to(entity: &EntityId, to: Seq, epoch: Term) -> Pending<()>;
+            deletions(shard: ShardId) -> Deletions;
+            entities(shard: ShardId, after: Option<&EntityId>, max: usize)
+                -> Pending<Vec<EntityId>>;
+            shutdown() -> BoxFuture<'static, ()>;
+        }
+    };
+    ($($name:ident($($argument:ident: $type:ty),*) -> $result:ty;)+) => {$(
+        fn $name(&self, $($argument: $type),*) -> $result {
+            self.0.$name($($argument),*)
+        }
+    )+};
+}
+pub(crate) use forward_required;
+
+/// Opens an empty log in memory, which has every capability and needs no threads.
+pub(crate) async fn open_log() -> Arc<dyn Journal> {
+    let disk = Arc::new(CrashDisk::default());
+    let env = Env { disk, offload: Arc::new(Inline), ..Env::production() };
+    let mut config = LogConfig::new("/log");
+    (config.shards, config.segment_bytes) = (4, 1 << 20);
+    LogJournal::open(config, env).await.unwrap()
+}
+
+/// A wrapper with only the required methods and `inner`.
+struct Minimal(Arc<dyn Journal>);
+
+impl Journal for Minimal {
+    forward_required!();
+
+    fn tail(&self, shard: ShardId, after: Position) -> RecordChunks {
+        self.0.tail(shard, after)
+    }
+}
+
+struct MinimalLog;
+
+impl Provider for MinimalLog {
+    const SKIPS: bool = true;
+
+    async fn open(&self) -> Arc<dyn Journal> {
+        Arc::new(Minimal(open_log().await))
+    }
+}
+
+/// Cause: the default `follow` stopped at the last record, which is before the wrapped journal's
+/// `end`. Consequence: queries and backlogs never ended. Fix: it advances with the wrapped
+/// journal's pages.
+mod minimal {
+    duractor_journal::journal_contract!(super::MinimalLog);
+}
+
+/// A wrapper whose tail renames the events, and needs a permit for each chunk.
+struct Renaming(Arc<dyn Journal>, Arc<Semaphore>);
+
+impl Journal for Renaming {
+    forward_required!();
+
+    fn tail(&self, shard: ShardId, after: Position) -> RecordChunks {
+        let permits = self.1.clone();
+        let rename = move |mut records: Vec<EventRecord>| {
+            records.iter_mut().for_each(|record| record.event.name = "renamed".into());
+            permits.clone().acquire_owned().map(|_| Ok(records))
+        };
+        self.0.tail(shard, after).and_then(rename).boxed()
+    }
+}
+
+#[tokio::test]
+async fn default_follow_waits_for_the_records_of_the_wrapper() {
+    let journal = Renaming(MemoryJournal::new(1, Limits::default()), Arc::new(Semaphore::new(0)));
+    journal
+        .append(crate::new_batch(entity(), 0, 0, vec![NewEvent::new("a", 1, "")]))
+        .await
+        .unwrap();
+    let mut pages = journal.follow(ShardId(0), Filter::default(), Position::ZERO);
+    assert!(pages.next().now_or_never().is_none());
+    journal.1.add_permits(1);
+    assert_eq!(&*pages.next().await.unwrap().unwrap().records[0].event.name, "renamed");
+    let end = journal.end(ShardId(0)).await.unwrap();
+    assert_eq!(pages.next().await.unwrap().unwrap().through, end);
 }

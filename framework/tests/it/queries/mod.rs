@@ -4,6 +4,7 @@ mod change_streams;
 mod cluster;
 mod idle;
 mod past;
+mod wrapper;
 
 use duractor::{Action, Change, EventCursor, Events, QueryError, Schema, Update};
 
