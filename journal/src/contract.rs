@@ -30,9 +30,15 @@
 //! | `limits` | batch limits |
 //! | `read` | replay, head, delete, and that records are read back as written |
 //! | `tail` | live, exactly-once delivery in commit order; shutdown |
-//! | `follow` | filtered reads and backlogs agree with the tail |
+//! | `follow` | filtered reads and backlogs agree with the tail, and reach the shard's end |
+//! | `owner` | ownership, confirmed reads and acknowledgement levels, as one node sees them |
+//! | `erasure` | erased entities are gone (skipped if the journal has no purger) |
+//! | `changes` | holds and changes for backups (skipped if the journal implements neither) |
 //! | `restart` | durability across reopening (skipped if the journal is not persistent) |
 //! | `model` | random operations checked against a model |
+//!
+//! The suite runs one node, so it cannot check what a journal promises about other nodes, such as
+//! [`overlap`](Journal::overlap) and [`grace`](Journal::grace).
 
 use std::{
     collections::BTreeMap,
@@ -66,21 +72,27 @@ use crate::{
 };
 
 mod append;
+mod changes;
+mod erasure;
 mod follow;
 mod import;
 mod kit;
 mod limits;
 mod model;
+mod owner;
 mod read;
 mod restart;
 mod tail;
 mod together;
 
 pub use append::*;
+pub use changes::*;
+pub use erasure::*;
 pub use follow::*;
 pub use import::*;
 pub use limits::*;
 pub use model::*;
+pub use owner::*;
 pub use read::*;
 pub use restart::*;
 pub use tail::*;
@@ -99,7 +111,8 @@ pub trait Provider: Send + Sync {
     /// skipped with a message.
     const PERSISTS: bool = false;
 
-    /// Whether the journal implements [`Journal::skip_to`], which restores need.
+    /// Whether the journal must implement [`Journal::skip_to`], which restores need. If not, its
+    /// case is skipped if the method returns [`JournalError::Unavailable`].
     const SKIPS: bool = false;
 
     /// Opens a new, empty journal.
@@ -229,6 +242,15 @@ macro_rules! journal_contract_cases {
             gaps_in_an_import_are_deleted_events
             follow_agrees_with_a_filtered_tail
             follow_advances_and_wakes_without_matches
+            follow_reaches_the_end_without_further_writes
+            shortcuts_agree_with_head_and_replay
+            storage_id_identifies_the_data
+            the_owner_may_read_and_write
+            a_stale_epoch_is_not_confirmed
+            every_ack_level_commits
+            an_erased_entity_is_gone
+            a_hold_separates_earlier_from_later_writes
+            changes_have_every_event_and_deletion
         }
     };
 }

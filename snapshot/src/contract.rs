@@ -37,7 +37,8 @@ macro_rules! snapshot_store_contract {
             many_entities_in_one_save, one_entity_twice_in_one_save, an_empty_save,
             states_of_all_sizes, a_state_that_is_too_large, everything_round_trips,
             entities_that_are_alike, the_greatest_sequence_number, concurrent_saves,
-            calls_take_effect_in_order, reopened, closed,
+            calls_take_effect_in_order, reopened, closed, tenants_are_separate,
+            batched_saves_are_saves, a_purge_removes_what_is_rejected,
         );
     };
     (#[$attribute:meta] $subject:ty: $($case:ident),* $(,)?) => {
@@ -393,6 +394,51 @@ pub async fn closed<S: Subject>() {
     assert_eq!(store.delete(&entity, Criteria::ALL).await, Err(SnapshotError::Closed));
     let rejected = store.save(vec![snap(&entity, 5)], Retention::All).await;
     assert_eq!(rejected, Err(SnapshotError::Closed));
+}
+
+/// Tenants that use the same kind and key do not load, replace, trim or delete each other's
+/// snapshots.
+pub async fn tenants_are_separate<S: Subject>() {
+    let (_subject, store, default) = store_with::<S>(&[1, 5]).await;
+    let [acme, other] =
+        ["acme", "other"].map(|tenant| EntityId::in_tenant(tenant, "order", "1").expect("valid"));
+    assert_eq!(loaded(&store, &acme, Criteria::ALL).await, None);
+    let saved = store.save(vec![snap(&acme, 5), snap(&other, 9)], Retention::newest(1)).await;
+    assert_eq!(saved, Ok(vec![Saved { oldest: Seq(5) }, Saved { oldest: Seq(9) }]));
+    assert_eq!(store.delete(&other, Criteria::ALL).await, Ok(1));
+    assert_eq!(seqs(&store, &acme).await, [5]);
+    assert_eq!(seqs(&store, &default).await, [1, 5]);
+}
+
+/// A batched save applies its retention, is ordered among the other calls, and is finished by a
+/// shutdown even if its future is dropped.
+pub async fn batched_saves_are_saves<S: Subject>() {
+    let (subject, store, entity) = store_with::<S>(&[1, 5]).await;
+    let first = store.save_batched(vec![snap(&entity, 9)], Retention::newest(2));
+    assert_eq!(store.delete(&entity, Criteria::at(Seq(9))).await, Ok(1));
+    assert_eq!(first.await, Ok(vec![Saved { oldest: Seq(5) }]));
+    drop(store.save_batched(vec![snap(&entity, 10)], Retention::All));
+    store.shutdown().await;
+    drop(store);
+    assert_eq!(seqs(&subject.open().await, &entity).await, [5, 10]);
+}
+
+/// A purge durably removes exactly the snapshots that its predicate rejects, including those of an
+/// unfinished save. An erasure cannot complete without it.
+pub async fn a_purge_removes_what_is_rejected<S: Subject>() {
+    let (subject, store, kept) = store_with::<S>(&[1, 5, 9]).await;
+    let erased = EntityId::in_tenant("acme", "order", "1").expect("valid");
+    let saving = store.save_batched(vec![snap(&erased, 9)], Retention::All);
+    let purging = store.purge(Box::new(|entity, seq| entity.tenant().is_none() && seq > Seq(1)));
+    let later = store.save(vec![snap(&kept, 0)], Retention::All);
+    purging.await.expect("erasure needs `SnapshotStore::purge`");
+    saving.await.and(later.await).expect("save should succeed");
+    assert_eq!(loaded(&store, &erased, Criteria::ALL).await, None);
+    store.shutdown().await;
+    drop(store);
+    let store = subject.open().await;
+    assert_eq!(loaded(&store, &erased, Criteria::ALL).await, None);
+    assert_eq!(seqs(&store, &kept).await, [0, 5, 9]);
 }
 
 // Former names.

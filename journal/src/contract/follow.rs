@@ -84,12 +84,8 @@ async fn read(pages: &mut Pages, mut after: Position, end: Position) -> Vec<Even
     records
 }
 
-/// Returns the shard's end, or `None` if the journal does not implement that.
-async fn end<P: Provider>(kit: &Kit<'_, P>) -> Option<Position> {
-    match kit.journal().end(SHARD).await {
-        Err(JournalError::Unavailable { .. }) => None,
-        end => Some(end.expect("the shard's end")),
-    }
+async fn end<P: Provider>(kit: &Kit<'_, P>) -> Position {
+    kit.journal().end(SHARD).await.expect("queries need `Journal::end`")
 }
 
 /// Compares random filters with the tail, whose last record is at `last`.
@@ -104,20 +100,18 @@ async fn compare<P: Provider>(
         all.push(tail.next().await.expect("a live tail"));
     }
     let end = end(kit).await;
-    assert!(end.is_none_or(|end| end >= last), "the end {end:?} is before {last}");
+    assert!(end >= last, "the end {end} is before {last}");
     for _ in 0..15 {
         let filter = choices.filter(ids, now);
         let after = all.get(choices.below(2 * all.len())).map_or(Position::ZERO, |it| it.position);
         let is_wanted = |it: &&EventRecord| it.position > after && filter.matches(it);
         let expected: Vec<_> = all.iter().filter(is_wanted).cloned().collect();
         let mut pages = kit.journal().follow(SHARD, filter.clone(), after);
-        let found = read(&mut pages, after, end.unwrap_or(last)).await;
+        let found = read(&mut pages, after, end).await;
         assert_eq!(found, expected, "{filter:?} after {after}");
-        if end.is_some() {
-            let backlog = kit.journal().backlog(SHARD, filter.clone(), after).await;
-            let (events, oldest) = (expected.len() as u64, expected.first().map(|it| it.timestamp));
-            assert_eq!(backlog.ok(), Some(Backlog { events, oldest }), "{filter:?} after {after}");
-        }
+        let backlog = kit.journal().backlog(SHARD, filter.clone(), after).await;
+        let (events, oldest) = (expected.len() as u64, expected.first().map(|it| it.timestamp));
+        assert_eq!(backlog.ok(), Some(Backlog { events, oldest }), "{filter:?} after {after}");
     }
 }
 
@@ -159,17 +153,36 @@ pub async fn follow_advances_and_wakes_without_matches<P: Provider>(provider: &P
     let kit = Kit::open(provider).await;
     let id = &kit.entities_in_shard(SHARD, 1)[0];
     let filter = Filter { tags: vec!["vip".to_owned()], ..Filter::default() };
-    let mut after = end(&kit).await.unwrap_or(Position::ZERO);
+    let mut after = end(&kit).await;
     let mut pages = kit.journal().follow(SHARD, filter.clone(), after);
     for seq in 0..10 {
         assert!(pages.next().now_or_never().is_none(), "a page came before event {}", seq + 1);
         let mut batch = kit.numbered(id, seq, 1);
         batch.events[0].tags = if seq % 3 == 2 { filter.tags.clone() } else { Vec::new() };
         let written = kit.journal().append(batch).await.expect("an append").position;
-        let end = end(&kit).await.unwrap_or(written);
+        let end = end(&kit).await;
         let found = read(&mut pages, after, end).await;
         let expected = Vec::from_iter((seq % 3 == 2).then_some(written));
         assert_eq!(found.iter().map(|record| record.position).collect::<Vec<_>>(), expected);
         after = end;
+    }
+}
+
+/// The end lies between the committed records and all later ones. A reader reaches it even if the
+/// last commit is a claim, or the deletion of the last record.
+pub async fn follow_reaches_the_end_without_further_writes<P: Provider>(provider: &P) {
+    let mut kit = Kit::open(provider).await;
+    let id = &kit.entities_in_shard(SHARD, 1)[0];
+    for (seq, remaining) in [(0, 1), (1, 2), (2, 0)] {
+        let before = end(&kit).await;
+        let written = kit.append(id, seq, 1).await.position;
+        assert!(before < written, "a record at {written} follows the end {before}");
+        match seq {
+            0 => assert!(written <= end(&kit).await, "the end is before {written}"),
+            1 => _ = kit.claim(SHARD).await,
+            _ => kit.delete(id, Seq::MAX).await,
+        }
+        let mut pages = kit.journal().follow(SHARD, Filter::default(), Position::ZERO);
+        assert_eq!(read(&mut pages, Position::ZERO, end(&kit).await).await.len(), remaining);
     }
 }

@@ -305,6 +305,11 @@ pub async fn any_key_has_its_own_stream<P: Provider>(provider: &P) {
     ]
     .into_iter()
     .map(|(kind, key)| EntityId::new(kind, key).expect("a valid id"))
+    // With more tenants than shards, two of them have the same key in one shard.
+    .chain(
+        (0..=kit.journal().shards())
+            .map(|n| EntityId::in_tenant(&format!("tenant-{n}"), "a", "b").expect("a valid id")),
+    )
     .collect();
     kit.append_rounds(&ids, 2, 2).await;
     for _ in 0..2 {
@@ -370,3 +375,27 @@ pub use self::{
     deletions_are_listed_per_shard as deletions_are_told_of_a_shard,
     entities_are_listed_in_order as entities_are_told_in_order,
 };
+
+/// `head_from` and `entities_with_last_event` give the same answers as `head` and `replay`.
+pub async fn shortcuts_agree_with_head_and_replay<P: Provider>(provider: &P) {
+    let kit = Kit::open(provider).await;
+    let mut ids = kit.entities_in_shard(ShardId(0), 3);
+    ids.sort_by_key(EntityId::hash64);
+    for id in &ids {
+        kit.append(id, 0, 5).await;
+        kit.maintain().await;
+        kit.journal().append(kit.batch(id, 5, vec![sized_event(1)])).await.expect("an append");
+        kit.delete(id, Seq(3)).await;
+    }
+    for _ in 0..2 {
+        for from in [0, 3, 4, u64::MAX] {
+            let head = kit.journal().head_from(&ids[0], Seq(from)).await.expect("a head");
+            let lowest = if from <= 3 { 3 } else { 0 };
+            let is_right = head.last_seq == Seq(6) && (lowest..=3).contains(&head.deleted_to.0);
+            assert!(is_right, "{head:?} from {from}");
+        }
+        let listed = kit.journal().entities_with_last_event(ShardId(0), "contract", ids.first(), 1);
+        assert_eq!(listed.await.expect("a list"), [(ids[1].clone(), Some("sized".into()))]);
+        kit.maintain().await;
+    }
+}

@@ -137,3 +137,16 @@ pub async fn an_empty_journal_reopens<P: Provider>(provider: &P) {
     kit.reopen().await;
     kit.assert_numbered(&id, 1, 1).await;
 }
+
+/// A storage id, if the journal has one, survives reopening and differs from that of other data.
+pub async fn storage_id_identifies_the_data<P: Provider>(provider: &P) {
+    let mut kit = Kit::open(provider).await;
+    let Some(id) = kit.journal().storage_id() else { return };
+    if P::PERSISTS {
+        kit.reopen().await;
+    }
+    assert_eq!(kit.journal().storage_id(), Some(id));
+    kit.journal().shutdown().await;
+    drop(kit);
+    assert_ne!(provider.open().await.storage_id(), Some(id), "a new journal has the same id");
+}

@@ -1,6 +1,8 @@
 //! Mutation tests for the journal contract suite: each injected bug is caught by the case meant for
 //! it, and the correct journal passes all cases, including those with restarts.
 
+mod defaulted;
+
 use super::*;
 
 /// State that survives reopening.
@@ -84,6 +86,9 @@ impl Session {
     fn fold(&self, entity: &EntityId) -> EntityId {
         if self.bug(Bug::KeysIgnoreCase) {
             return EntityId::new(entity.kind(), &entity.key().to_lowercase()).unwrap();
+        }
+        if self.bug(Bug::KeysIgnoreTenants) {
+            return EntityId::new(entity.kind(), entity.local_key()).unwrap();
         }
         entity.clone()
     }
@@ -203,6 +208,10 @@ fn map(
 }
 
 impl Journal for Session {
+    fn inner(&self) -> Option<&dyn Journal> {
+        Some(&*self.store.journal)
+    }
+
     fn limits(&self) -> Limits {
         self.store.journal.limits()
     }
@@ -351,6 +360,14 @@ impl Journal for Session {
             }
             Bug::MaxIsIgnored => range.max = u64::MAX,
             _ => {}
+        }
+        if self.bug(Bug::ErasedAreReplayed) && self.head_now(entity) == Head::ERASED {
+            return self
+                .store
+                .journal
+                .tail(entity.shard(self.shards()), Position::ZERO)
+                .take(1)
+                .boxed();
         }
         let entity = self.fold(entity);
         let undelete = self.bug(Bug::DeletedAreReplayed)
@@ -546,6 +563,8 @@ catches! {
     acknowledging_before_the_commit: AcksBeforeCommit => an_acknowledged_event_is_read_at_once;
     completing_in_another_order: CompletionsReversed => completions_come_in_commit_order;
     ignoring_case: KeysIgnoreCase => any_key_has_its_own_stream;
+    ignoring_tenants: KeysIgnoreTenants => any_key_has_its_own_stream;
+    replaying_an_erased_entity: ErasedAreReplayed => an_erased_entity_is_gone;
     sorting_tags: SortsTags => records_come_back_as_written;
     dropping_empty_metadata: DropsMetadata => records_come_back_as_written;
     repeating_the_request: RequestOnEveryEvent => records_come_back_as_written agrees_with_a_model;

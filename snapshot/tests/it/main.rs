@@ -2,6 +2,7 @@
 //! parallel.
 
 mod contract;
+mod contract_catches;
 mod damage;
 mod disk_faults;
 mod encryption;
