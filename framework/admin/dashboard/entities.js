@@ -115,9 +115,11 @@ function entityDetail({ entity, current, events }, parameters) {
   if (!entity.kind) return notice("bad", entity.error);
   const facts = [`shard ${entity.shard}`, `node ${entity.owner}`, `revision ${entity.revision}`];
   const work = [
-    ...entity.deliveries.map((it) => [pill("", "delivery"), it.command, entityLink(it.to), time(it.since_ms)]),
-    ...entity.abandoned.map((it) => [pill("bad", "abandoned"), it.command, entityLink(it.to), time(it.since_ms)]),
-    ...entity.reminders.map((it) => [pill("", "reminder"), it.command, it.name, time(it.due_ms)]),
+    ...entity.deliveries.map((it) =>
+      [pill("", "delivery"), it.command, entityLink(it.to), time(it.since_ms), it.last_error ?? ""]),
+    ...entity.abandoned.map((it) =>
+      [pill("bad", "abandoned"), it.command, entityLink(it.to), time(it.since_ms), it.reason]),
+    ...entity.reminders.map((it) => [pill("", "reminder"), it.command, it.name, time(it.due_ms), ""]),
   ];
   return h("div.stack", null,
     card(h("code", null, entityName(entity)),
@@ -130,7 +132,7 @@ function entityDetail({ entity, current, events }, parameters) {
         !current && h("p.muted", null, "Reading states and payloads needs the payloads permission."),
         current?.state !== undefined && json(current.state),
         current && asOfForm(parameters))),
-    work.length > 0 && card("Pending work", null, table(["Type", "Command", "For", "Time"], work)),
+    work.length > 0 && card("Pending work", null, table(["Type", "Command", "For", "Time", "Last error"], work)),
     timeline(events, parameters));
 }
 

@@ -256,6 +256,10 @@ pub struct Delivery {
     pub command: String,
     /// When the delivery was created.
     pub since_ms: u64,
+    /// The error of the last attempt, shortened if the user lacks the `payloads` permission. It is
+    /// null until an attempt fails, and again after the sender has left memory or moved.
+    #[serde(default)]
+    pub last_error: Option<String>,
 }
 
 /// An abandoned delivery.

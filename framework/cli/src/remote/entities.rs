@@ -263,7 +263,9 @@ fn show_summary(out: &Output, it: &EntitySummary) {
     if !it.deliveries.is_empty() || !it.abandoned.is_empty() {
         let pending = it.deliveries.iter();
         let pending = pending.map(|it| {
-            row![it.number, entity_name(&it.to), it.command, time(it.since_ms), "pending"]
+            let state =
+                it.last_error.as_ref().map_or("pending".into(), |it| format!("pending: {it}"));
+            row![it.number, entity_name(&it.to), it.command, time(it.since_ms), state]
         });
         let abandoned = it.abandoned.iter().map(|it| {
             let state = format!("abandoned: {}", it.reason);

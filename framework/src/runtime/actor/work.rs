@@ -194,6 +194,7 @@ pub(super) async fn deliver(
         since: pending.since,
         wants_reply: pending.then.is_some(),
     };
+    let mut last_error = None;
     let outcome = loop {
         // The semaphore is never closed.
         let permit = if is_first { &turns.first } else { &turns.again }.acquire().await;
@@ -235,6 +236,8 @@ pub(super) async fn deliver(
             break Err(short(&error));
         }
         tracing::warn!(%entity, %to, command, number, %error, "delivery failed; retrying");
+        let errors = &shared.observed.delivery_errors;
+        last_error.replace(errors.add((entity.clone(), number), short(&error)));
         // Passivation would lose the count of rejections.
         back_off(backoff.advance(), (attempts.rejected == 0).then_some(&mailbox.backing_off)).await;
     };

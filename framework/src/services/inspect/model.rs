@@ -105,6 +105,10 @@ pub struct WorkInfo {
     pub reminders: Vec<PendingReminder>,
     /// The id of the transaction for which the entity is prepared, if any.
     pub transaction: Option<String>,
+    /// The last error of each pending delivery that has failed since its sender was loaded, by
+    /// number. An error can quote a payload; see [`redact`](crate::inspect::redact).
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub delivery_errors: BTreeMap<u64, String>,
 }
 
 /// A quarantined entity.

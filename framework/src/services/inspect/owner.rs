@@ -163,7 +163,12 @@ async fn describe(
         let pending_total = deliveries.len();
         deliveries.truncate(MAX_LISTED);
         reminders.truncate(MAX_LISTED);
+        let errors = shared.observed.delivery_errors.select(|(from, number), error| {
+            let is_listed = from == entity && deliveries.iter().any(|it| it.number == *number);
+            is_listed.then(|| (*number, error.clone()))
+        });
         WorkInfo {
+            delivery_errors: errors.into_iter().collect(),
             deliveries,
             pending_total,
             abandoned: stored::abandoned(entity, &state),

@@ -141,6 +141,7 @@ async fn entity(
         to: name(&to),
         command,
         since_ms: since.0,
+        last_error: work.delivery_errors.get(&number).map(|error| visible(error, &user).0),
     };
     let reminders = work.reminders.into_iter();
     Ok(Json(EntitySummary {

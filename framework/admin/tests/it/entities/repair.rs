@@ -72,6 +72,21 @@ async fn quarantined_entities_are_listed_inspected_and_released() {
 }
 
 #[tokio::test]
+async fn pending_delivery_shows_its_last_error() {
+    let served = standalone(&[], with_all).await;
+    append(&served.node, ("box", "broken"), vec![NewEvent::new("Unknown", 1, "")]).await;
+    assert!(post(&served, "a", "broken", &["text".into()]).await);
+    let path = "/api/v1/entities/sender/a";
+    let entity = served.until(path, |it| it["deliveries"][0]["last_error"].is_string()).await;
+    let error = &entity["deliveries"][0]["last_error"];
+    assert!(error.as_str().unwrap().starts_with("box/broken is quarantined"), "{error}");
+    let redacted = served.get_as(Some("viewer-token"), path).await.body;
+    let error = &redacted["deliveries"][0]["last_error"];
+    assert!(error.as_str().unwrap().contains("withheld"), "{error}");
+    served.node.shutdown().await;
+}
+
+#[tokio::test]
 async fn operator_deletes_an_entity() {
     let served = standalone(&[], with_all).await;
     assert!(post(&served, "a", "first", &[]).await && post(&served, "b", "first", &[]).await);
