@@ -1,9 +1,7 @@
 //! A fault-injecting wrapper between a projection and its workers. It splits, delays and redelivers
 //! chunks, ends workers, and records a trace.
 
-use std::{
-    collections::BTreeMap, future::poll_fn, pin::pin, sync::Arc, task::Poll, time::Duration,
-};
+use std::{fmt::Display, future::poll_fn, pin::pin, sync::Arc, task::Poll, time::Duration};
 
 use duractor::{
     BoxError, Chunk, Committed, Deletion, Event, EventSourced, Position, Projection, Resume,
@@ -17,6 +15,8 @@ use crate::simulator::{lock::Lock, rng::Rng};
 const CRASHES: u32 = 4;
 /// Number of trailing trace lines shown.
 const SHOWN: usize = 40;
+/// The trace's text for a write that arrives after those of the next worker.
+pub(super) const LATE: &str = "late delivery to a deposed worker:";
 
 /// What happens to the worker that receives a chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,59 +29,34 @@ enum Fate {
     Dropped(u64),
 }
 
-pub(super) struct FaultInjector<P> {
-    projection: Arc<P>,
-    notes: Arc<Lock<InjectorState>>,
-}
-
-struct InjectorState {
+/// The faults and the trace of one run.
+pub(super) struct Faults {
     /// `None` disables faults.
     rng: Option<Rng>,
     crashes: u32,
-    /// Each shard's position, before which nothing is redelivered.
-    at: BTreeMap<ShardId, Position>,
     trace: Vec<String>,
 }
 
-impl<P> Clone for FaultInjector<P> {
-    fn clone(&self) -> Self {
-        Self { projection: self.projection.clone(), notes: self.notes.clone() }
-    }
-}
+pub(super) type SharedFaults = Arc<Lock<Faults>>;
 
-impl<P> FaultInjector<P> {
-    pub(super) fn new(projection: P, rng: Option<Rng>) -> Self {
-        let notes = InjectorState { rng, crashes: 0, at: BTreeMap::new(), trace: Vec::new() };
-        Self { projection: Arc::new(projection), notes: Arc::new(Lock::new(notes)) }
-    }
-
-    pub(super) fn projection(&self) -> &P {
-        &self.projection
-    }
-
-    /// Returns the position up to which a shard is projected.
-    pub(super) fn at(&self, shard: ShardId) -> Position {
-        self.notes.lock().at.get(&shard).copied().unwrap_or_default()
+impl Faults {
+    pub(super) fn new(rng: Option<Rng>) -> SharedFaults {
+        Arc::new(Lock::new(Self { rng, crashes: 0, trace: Vec::new() }))
     }
 
     /// Returns the last lines of the trace.
     pub(super) fn trace(&self) -> String {
-        let trace = &self.notes.lock().trace;
-        let left_out = trace.len().saturating_sub(SHOWN);
+        let left_out = self.trace.len().saturating_sub(SHOWN);
         let dots = (left_out > 0).then_some("..");
-        let lines = dots.into_iter().chain(trace[left_out..].iter().map(String::as_str));
+        let lines = dots.into_iter().chain(self.trace[left_out..].iter().map(String::as_str));
         lines.flat_map(|line| ["  ", line, "\n"]).collect()
     }
 
-    /// Records why a shard's worker ends.
-    fn ends(&self, shard: ShardId, reason: BoxError) -> BoxError {
-        self.notes.lock().trace.push(format!("shard {shard}: {reason}"));
-        reason
+    pub(super) fn note(&mut self, shard: ShardId, text: impl Display) {
+        self.trace.push(format!("shard {shard}: {text}"));
     }
-}
 
-impl InjectorState {
-    fn chance(&mut self, probability: f64) -> bool {
+    pub(super) fn chance(&mut self, probability: f64) -> bool {
         self.rng.as_mut().is_some_and(|rng| rng.chance(probability))
     }
 
@@ -89,34 +64,32 @@ impl InjectorState {
         self.rng.as_mut().map_or(0, |rng| rng.below(end))
     }
 
-    /// Splits a chunk as if its events had been committed at intervals.
-    fn cut<V>(&mut self, Chunk { shard, mut after, through, events }: Chunk<V>) -> Vec<Chunk<V>> {
-        let (mut chunks, mut part) = (Vec::new(), Vec::<Committed<V>>::new());
-        for one in events {
-            if let Some(last) = part.last().map(|last| last.position)
-                && last < one.position
+    pub(super) fn delay(&mut self) -> Duration {
+        Duration::from_millis(self.below(10))
+    }
+
+    /// Splits the items of a range as if they had been committed at intervals. Returns each part
+    /// with the positions after which it starts and at which it ends.
+    pub(super) fn cut<T>(
+        &mut self,
+        (mut after, through, items): (Position, Position, Vec<T>),
+        position: fn(&T) -> Position,
+    ) -> Vec<(Position, Position, Vec<T>)> {
+        let (mut parts, mut part) = (Vec::new(), Vec::new());
+        for item in items {
+            // Events that were parked have positions before the range.
+            if let Some(last) = part.last().map(position)
+                && after < last
+                && last < position(&item)
                 && self.chance(0.5)
             {
-                let events = std::mem::take(&mut part);
-                chunks.push(Chunk { shard, after, through: last, events });
+                parts.push((after, last, std::mem::take(&mut part)));
                 after = last;
             }
-            part.push(one);
+            part.push(item);
         }
-        chunks.push(Chunk { shard, after, through, events: part });
-        chunks
-    }
-
-    fn record_chunk<V>(&mut self, what: &str, chunk: &Chunk<V>) {
-        let events = chunk.events.iter().map(|one| format!("{} {}", one.key, one.seq));
-        let events = events.collect::<Vec<_>>().join(", ");
-        self.trace.push(format!("shard {}: {what} {events}", chunk.shard));
-    }
-
-    /// Records the delivery of a chunk and draws the worker's fate.
-    fn give<V>(&mut self, chunk: &Chunk<V>) -> Fate {
-        self.record_chunk("given", chunk);
-        self.fate()
+        parts.push((after, through, part));
+        parts
     }
 
     fn fate(&mut self) -> Fate {
@@ -128,48 +101,52 @@ impl InjectorState {
     }
 }
 
-impl<P: Projection> Projection for FaultInjector<P> {
+pub(super) struct FaultyProjection<P> {
+    pub(super) projection: Arc<P>,
+    pub(super) faults: SharedFaults,
+}
+
+impl<P> FaultyProjection<P> {
+    fn note<V>(&self, what: &str, chunk: &Chunk<V>) {
+        let events = chunk.events.iter().map(|one| format!("{} {}", one.key, one.seq));
+        let events = events.collect::<Vec<_>>().join(", ");
+        self.faults.lock().note(chunk.shard, format!("{what} {events}"));
+    }
+}
+
+impl<P: Projection> Projection for FaultyProjection<P> {
     const NAME: &'static str = P::NAME;
     type Entity = P::Entity;
 
     async fn project(
         &self,
-        chunk: Chunk<<P::Entity as EventSourced>::Event>,
+        Chunk { shard, after, through, events }: Chunk<<P::Entity as EventSourced>::Event>,
         worker: &Singleton,
     ) -> Result<(), BoxError> {
-        let (shard, through) = (chunk.shard, chunk.through);
-        let chunks = self.notes.lock().cut(chunk);
+        let parts = self.faults.lock().cut((after, through, events), |one| one.position);
         let mut deposed = Vec::new();
-        for chunk in chunks {
-            let late = Duration::from_millis(self.notes.lock().below(10));
-            sleep(late).await;
-            if self.notes.lock().chance(0.1) {
+        for (after, through, events) in parts {
+            let chunk = Chunk { shard, after, through, events };
+            let delay = self.faults.lock().delay();
+            sleep(delay).await;
+            if self.faults.lock().chance(0.1) {
                 deposed.push(copy(&chunk)?);
             }
-            let fate = self.notes.lock().give(&chunk);
-            let met = run_with_fate(fate, self.projection.project(chunk, worker)).await;
-            met.map_err(|reason| self.ends(shard, reason))?;
+            self.note("given", &chunk);
+            attempt(&self.faults, shard, self.projection.project(chunk, worker)).await??;
         }
         for chunk in deposed {
-            self.notes.lock().record_chunk("late delivery to a deposed worker:", &chunk);
+            self.note(LATE, &chunk);
             // Rejecting the chunk is correct, and would end only the deposed worker.
             let _ = self.projection.project(chunk, worker).await;
         }
-        self.notes.lock().at.insert(shard, through);
         Ok(())
     }
 
     async fn deleted(&self, deletion: Deletion, worker: &Singleton) -> Result<(), BoxError> {
-        let (shard, through) = (deletion.shard, deletion.through);
-        let fate = {
-            let mut notes = self.notes.lock();
-            notes.trace.push(format!("shard {shard}: deleted {} {}", deletion.key, deletion.seq));
-            notes.fate()
-        };
-        let met = run_with_fate(fate, self.projection.deleted(deletion, worker)).await;
-        met.map_err(|reason| self.ends(shard, reason))?;
-        self.notes.lock().at.insert(shard, through);
-        Ok(())
+        let shard = deletion.shard;
+        self.faults.lock().note(shard, format!("deleted {} {}", deletion.key, deletion.seq));
+        attempt(&self.faults, shard, self.projection.deleted(deletion, worker)).await?
     }
 
     async fn erased(&self, deletion: Deletion, worker: &Singleton) -> Result<(), BoxError> {
@@ -177,14 +154,9 @@ impl<P: Projection> Projection for FaultInjector<P> {
     }
 
     async fn resume(&self, worker: &Singleton) -> Result<Resume, BoxError> {
-        let shard = worker.shard();
-        let resume = self.projection.resume(worker).await;
-        let resume =
-            resume.map_err(|error| self.ends(shard, format!("`resume`: {error}").into()))?;
-        if let Resume::After(position) = resume {
-            self.notes.lock().at.insert(shard, position);
-        }
-        Ok(resume)
+        let note =
+            |error: &_| self.faults.lock().note(worker.shard(), format!("`resume`: {error}"));
+        self.projection.resume(worker).await.inspect_err(note)
     }
 }
 
@@ -201,11 +173,14 @@ fn copy<V: Event>(chunk: &Chunk<V>) -> Result<Chunk<V>, BoxError> {
     Ok(Chunk { shard: chunk.shard, after: chunk.after, through: chunk.through, events })
 }
 
-/// Runs the projection on a chunk, subject to `fate`. An error says why the worker ends.
-async fn run_with_fate(
-    fate: Fate,
-    work: impl Future<Output = Result<(), BoxError>>,
-) -> Result<(), BoxError> {
+/// Runs a write to the read model, subject to a random fate, and returns its result. The outer
+/// error is an injected fault.
+pub(super) async fn attempt<E: Display>(
+    faults: &SharedFaults,
+    shard: ShardId,
+    work: impl Future<Output = Result<(), E>>,
+) -> Result<Result<(), E>, &'static str> {
+    let fate = faults.lock().fate();
     let (mut work, mut waited) = (pin!(work), 0);
     let done = poll_fn(|context| {
         let polled = work.as_mut().poll(context);
@@ -215,10 +190,15 @@ async fn run_with_fate(
         }
         polled.map(Some)
     });
-    match done.await {
-        None => Err("the worker was dropped in the middle of the chunk".into()),
-        Some(Err(error)) => Err(format!("`project`: {error}").into()),
-        Some(Ok(())) if fate == Fate::Survives => Ok(()),
-        Some(Ok(())) => Err("the worker died before its position was saved".into()),
-    }
+    let fault = match done.await {
+        None => "the worker was dropped in the middle of the chunk",
+        Some(Ok(())) if fate != Fate::Survives => "the worker died before its position was saved",
+        Some(result) => {
+            return Ok(
+                result.inspect_err(|error| faults.lock().note(shard, format!("failed: {error}")))
+            );
+        }
+    };
+    faults.lock().note(shard, fault);
+    Err(fault)
 }

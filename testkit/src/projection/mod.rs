@@ -53,26 +53,31 @@
 //! assert_eq!((latest["alice"].1, latest["bob"].1), (7, 1));
 //! ```
 //!
+//! [`ProjectionTestKit::of_sink`] tests a sink, such as the embedded read model, in the same way.
+//!
 //! Because time is virtual, the read model must live in memory, in a library that does not wait on
 //! sockets, or in entities.
 
 mod faulty;
+mod sink;
 
-use std::{collections::BTreeMap, fmt::Debug, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, fmt::Debug, marker::PhantomData, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use duractor::{
-    BoxError, EntityId, Env, Event, EventSourced, Journal, Node, Position, Projection, ShardId,
+    BoxError, EntityId, Env, Event, EventSourced, Journal, Node, NodeBuilder, Projection,
+    projection::{ProjectionError, ProjectionSpec, Sink},
     testing::register_shared,
 };
 use duractor_journal::{AppendBatch, Limits, MemoryJournal, NewEvent};
 use duractor_snapshot::MemorySnapshots;
-use tokio::{
-    runtime::Handle,
-    time::{Instant, sleep},
-};
+use tokio::runtime::Handle;
 
-use self::faulty::FaultInjector;
+pub use self::sink::SinkModel;
+use self::{
+    faulty::{Faults, FaultyProjection, SharedFaults},
+    sink::FaultySink,
+};
 use crate::{
     entity::{Register, registers, stored},
     simulator::{env::run_sim, rng::Rng, watchdog::watch},
@@ -82,29 +87,58 @@ use crate::{
 const SHARDS: u16 = 4;
 /// Virtual time allowed for projecting the given events: about 30 attempts of a worker.
 const PROJECTION_TIMEOUT: Duration = Duration::from_secs(300);
-/// Progress polling interval.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Registers a new instance of a projection with its faults. Returns its name and read model too.
+type Make<P> = dyn Fn(NodeBuilder, SharedFaults) -> (NodeBuilder, &'static str, Arc<P>);
 
 /// A test harness for a projection in a plain `#[test]`. See the [module documentation](self).
 #[must_use = "the test kit does nothing until `run` is called"]
 pub struct ProjectionTestKit<P: Projection> {
     entity: Arc<P::Entity>,
-    make: Box<dyn Fn() -> P>,
+    make: Box<Make<P>>,
     others: Vec<Register>,
-    /// The given events with their entity keys, in commit order.
-    given: Vec<(String, NewEvent)>,
+    /// The given events with their entities' kinds and keys, in commit order.
+    given: Vec<(&'static str, String, NewEvent)>,
     seeds: u64,
+}
+
+impl<E: EventSourced, M: Send + Sync + 'static> ProjectionTestKit<SinkModel<E, M>> {
+    /// Creates a test kit for a projection into a [`Sink`]. Each call to `make` must return the
+    /// projection with a new, empty sink, and a handle through which [`run`](Self::run) reads it.
+    ///
+    /// Events that the projection [parks](duractor::projection::FailurePolicy::Park) count as
+    /// processed. The guide to read models has an example.
+    pub fn of_sink<V: Send + 'static, S: Sink<V>>(
+        entity: E,
+        make: impl Fn() -> (ProjectionSpec<V, S>, M) + 'static,
+    ) -> Self {
+        let make = move |node: NodeBuilder, faults| {
+            let (spec, model) = make();
+            let name = spec.name();
+            let node = node.project(spec.map_sink(|sink| FaultySink::new(sink, faults)));
+            (node, name, Arc::new(SinkModel(model, PhantomData)))
+        };
+        Self::of(entity, Box::new(make))
+    }
 }
 
 impl<P: Projection> ProjectionTestKit<P> {
     /// Creates a test kit. Each call to `make` must return a projection with its own empty read
     /// model.
     pub fn new(entity: P::Entity, make: impl Fn() -> P + 'static) -> Self {
-        let (entity, make) = (Arc::new(entity), Box::new(make));
-        Self { entity, make, others: Vec::new(), given: Vec::new(), seeds: 20 }
+        let make = move |node: NodeBuilder, faults| {
+            let model = Arc::new(make());
+            let faulty = FaultyProjection { projection: model.clone(), faults };
+            (node.projection(faulty), P::NAME, model)
+        };
+        Self::of(entity, Box::new(make))
     }
 
-    /// Registers another entity kind, so that the projection can send commands to it.
+    fn of(entity: P::Entity, make: Box<Make<P>>) -> Self {
+        Self { entity: Arc::new(entity), make, others: Vec::new(), given: Vec::new(), seeds: 20 }
+    }
+
+    /// Registers another entity kind, so that the projection can follow it or send it commands.
     pub fn with<F: EventSourced>(mut self, entity: F) -> Self {
         self.others.push(registers(Arc::new(entity)));
         self
@@ -117,12 +151,28 @@ impl<P: Projection> ProjectionTestKit<P> {
     /// Panics if an event fails to encode.
     #[track_caller]
     pub fn given(
-        mut self,
+        self,
         key: &str,
         events: impl IntoIterator<Item = <P::Entity as EventSourced>::Event>,
     ) -> Self {
+        let entity = self.entity.clone();
+        self.given_for(entity.as_ref(), key, events)
+    }
+
+    /// Like [`given`](Self::given), for a kind that is registered with [`with`](Self::with).
+    ///
+    /// # Panics
+    ///
+    /// Panics if an event fails to encode.
+    #[track_caller]
+    pub fn given_for<F: EventSourced>(
+        mut self,
+        entity: &F,
+        key: &str,
+        events: impl IntoIterator<Item = F::Event>,
+    ) -> Self {
         for event in events {
-            self.given.push((key.to_owned(), stored(self.entity.as_ref(), &event)));
+            self.given.push((F::KIND, key.to_owned(), stored(entity, &event)));
         }
         self
     }
@@ -136,7 +186,7 @@ impl<P: Projection> ProjectionTestKit<P> {
         version: u16,
         payload: impl Into<Bytes>,
     ) -> Self {
-        self.given.push((key.to_owned(), NewEvent::new(name, version, payload)));
+        self.given.push((<P::Entity>::KIND, key.to_owned(), NewEvent::new(name, version, payload)));
         self
     }
 
@@ -166,91 +216,91 @@ impl<P: Projection> ProjectionTestKit<P> {
             "the projection test kit blocks on its own runtime: use it in a plain `#[test] fn`"
         );
         let _watched = watch("ProjectionTestKit");
-        let (plain, _) = self.once(None, &view);
+        let (plain, name, _) = self.once(None, &view);
         for seed in 0..self.seeds {
-            let (seen, story) = self.once(Some(seed), &view);
+            let (seen, _, story) = self.once(Some(seed), &view);
             assert!(
                 seen == plain,
-                "the read model of {:?} depends on how its events are delivered (seed \
+                "the read model of {name:?} depends on how its events are delivered (seed \
                  {seed}).\nexactly once: {plain:?}\nwith faults:  {seen:?}\n{story}There is no \
                  order between shards, and events are redelivered after a crash: make the \
                  projection idempotent, or store the position with the read model and compare it \
-                 (`Projection::resume`).",
-                P::NAME
+                 in `resume`."
             );
         }
         plain
     }
 
-    /// Performs one run, with a seed's faults or with none. Returns the view and the trace.
+    /// Performs one run, with a seed's faults or with none. Returns the view, the projection's name
+    /// and the trace.
     #[track_caller]
-    fn once<V>(&self, seed: Option<u64>, view: &impl AsyncFn(&P, &Node) -> V) -> (V, String) {
-        let injector = FaultInjector::new((self.make)(), seed.map(Rng::new));
+    fn once<V>(
+        &self,
+        seed: Option<u64>,
+        view: &impl AsyncFn(&P, &Node) -> V,
+    ) -> (V, &'static str, String) {
+        let faults = Faults::new(seed.map(Rng::new));
+        let (node, name, model) = (self.make)(Node::builder("/data"), faults.clone());
         let seen = run_sim(seed.unwrap_or(0), async |sim| {
-            let node = self.project(&injector, sim.env()).await?;
-            let seen = view(injector.projection(), &node).await;
+            let node = self.project(node, name, sim.env()).await?;
+            let seen = view(&model, &node).await;
             node.shutdown().await;
             Ok::<V, BoxError>(seen)
         });
+        let trace = faults.lock().trace();
         match seen {
-            Ok(seen) => (seen, injector.trace()),
-            Err(error) => {
-                panic!("projection {:?} did not complete: {error}\n{}", P::NAME, injector.trace())
-            }
+            Ok(seen) => (seen, name, trace),
+            Err(error) => panic!("projection {name:?} did not complete: {error}\n{trace}"),
         }
     }
 
     /// Starts a node and waits until the projection has processed the given events.
-    async fn project(&self, injector: &FaultInjector<P>, env: Env) -> Result<Node, BoxError> {
+    async fn project(&self, node: NodeBuilder, name: &str, env: Env) -> Result<Node, BoxError> {
         let journal = MemoryJournal::new(SHARDS, Limits::default());
-        let ends = self.store(journal.as_ref(), &env).await?;
-        let node = Node::builder("not used").env(env).journal(journal);
-        let node = node.snapshots(Arc::new(MemorySnapshots::new())).projection(injector.clone());
+        let entities = self.store(journal.as_ref(), &env).await?;
+        let node = node.env(env).journal(journal).snapshots(Arc::new(MemorySnapshots::new()));
         let node = register_shared(node, self.entity.clone());
         let node = self.others.iter().fold(node, |node, register| register(node)).start().await?;
-        let until = Instant::now() + PROJECTION_TIMEOUT;
-        while let Some((shard, end)) = ends.iter().find(|(shard, end)| injector.at(**shard) < **end)
-        {
-            if Instant::now() >= until {
-                return Err(format!(
-                    "after {PROJECTION_TIMEOUT:?} it has not reached {end} of shard {shard}"
-                )
-                .into());
+        let mut tokens = Vec::new();
+        for entity in &entities {
+            tokens.push(node.consistency_token(entity).await);
+        }
+        for token in &tokens {
+            match node.projections().wait_for(name, token, PROJECTION_TIMEOUT).await {
+                Ok(()) | Err(ProjectionError::Parked { .. }) => {}
+                Err(error) => return Err(error.into()),
             }
-            sleep(POLL_INTERVAL).await;
         }
         Ok(node)
     }
 
-    /// Writes the given events. Returns the position of the projection's last event in each shard.
+    /// Writes the given events, and returns their entities.
     async fn store(
         &self,
         journal: &dyn Journal,
         env: &Env,
-    ) -> Result<BTreeMap<ShardId, Position>, BoxError> {
-        let mut ends = BTreeMap::new();
-        for (key, event) in &self.given {
-            let entity = EntityId::new(<P::Entity>::KIND, key)?;
-            let shard = entity.shard(SHARDS);
+    ) -> Result<BTreeSet<EntityId>, BoxError> {
+        let mut entities = BTreeSet::new();
+        for (kind, key, event) in &self.given {
+            let entity = EntityId::new(kind, key)?;
             let NewEvent { name, schema_version, payload, .. } = event;
-            let decoded =
-                <P::Entity as EventSourced>::Event::decode(name, *schema_version, payload);
-            let decoded = decoded
-                .map_err(|error| format!("failed to decode a given event of {entity}: {error}"))?;
+            if *kind == <P::Entity>::KIND && &**name != duractor::testing::DELETED {
+                <P::Entity as EventSourced>::Event::decode(name, *schema_version, payload)
+                    .map_err(|error| {
+                        format!("failed to decode a given event of {entity}: {error}")
+                    })?;
+            }
             let batch = AppendBatch {
-                epoch: journal.claim(shard).await?,
+                epoch: journal.claim(entity.shard(SHARDS)).await?,
                 expected_seq: journal.head(&entity).await?.last_seq,
-                entity,
+                entity: entity.clone(),
                 timestamp: env.clock.now(),
                 request: None,
                 events: vec![event.clone()],
             };
-            let position = journal.append(batch).await?.position;
-            // An upcaster may turn an old event into no events.
-            if !decoded.is_empty() {
-                ends.insert(shard, position);
-            }
+            journal.append(batch).await?;
+            entities.insert(entity);
         }
-        Ok(ends)
+        Ok(entities)
     }
 }

@@ -3,7 +3,12 @@
 
 use std::sync::MutexGuard;
 
-use duractor::{BoxError, Chunk, Position, Projection, Resume, Singleton};
+use duractor::{
+    BoxError, Chunk, Committed, Position, Projection, Resume, Singleton,
+    projection::{Batch, FailurePolicy, ProjectionSpec, Sink, SinkError, Worker},
+    query::{Action, Change, EventQuery},
+};
+use duractor_sinks::embedded::{ReadModel, all_rows};
 use duractor_testkit::ProjectionTestKit;
 use tokio::time::sleep;
 
@@ -69,13 +74,8 @@ impl Totals {
     fn tables(&self) -> MutexGuard<'_, Tables> {
         self.tables.lock().unwrap()
     }
-}
 
-impl Projection for Totals {
-    const NAME: &'static str = "totals";
-    type Entity = Account;
-
-    async fn project(&self, mut chunk: Chunk<Deposited>, _: &Singleton) -> Result<(), BoxError> {
+    async fn add(&self, mut chunk: Chunk<Deposited>) -> Result<(), BoxError> {
         // Simulate database latency.
         sleep(millis(3)).await;
         let stored = self.tables().positions.get(&chunk.shard).copied().unwrap_or_default();
@@ -100,10 +100,39 @@ impl Projection for Totals {
         Ok(())
     }
 
-    async fn resume(&self, worker: &Singleton) -> Result<Resume, BoxError> {
-        let stored = self.tables().positions.get(&worker.shard()).copied().unwrap_or_default();
+    fn position(&self, shard: ShardId) -> Resume {
+        let stored = self.tables().positions.get(&shard).copied().unwrap_or_default();
         let is_recorded = self.mistake == Mistake::CountsRepeats;
-        Ok(if is_recorded { Resume::Recorded } else { Resume::After(stored) })
+        if is_recorded { Resume::Recorded } else { Resume::After(stored) }
+    }
+}
+
+impl Projection for Totals {
+    const NAME: &'static str = "totals";
+    type Entity = Account;
+
+    async fn project(&self, chunk: Chunk<Deposited>, _: &Singleton) -> Result<(), BoxError> {
+        self.add(chunk).await
+    }
+
+    async fn resume(&self, worker: &Singleton) -> Result<Resume, BoxError> {
+        Ok(self.position(worker.shard()))
+    }
+}
+
+impl Sink<Deposited> for Totals {
+    async fn apply(&self, batch: Batch<Deposited>, _: &Worker) -> Result<(), SinkError> {
+        let Batch { shard, after, through, changes, .. } = batch;
+        let event = |Change { entity, seq, position, timestamp, tags, action, .. }| {
+            let Action::Event(event) = action else { return None };
+            Some(Committed { key: entity.key().into(), seq, position, timestamp, tags, event })
+        };
+        let events = changes.into_iter().filter_map(event).collect();
+        self.add(Chunk { shard, after, through, events }).await.map_err(SinkError::Rejected)
+    }
+
+    async fn resume(&self, worker: &Worker) -> Result<Resume, SinkError> {
+        Ok(self.position(worker.shard()))
     }
 }
 
@@ -111,14 +140,25 @@ const KEYS: [&str; 4] = ["alice", "bob", "carol", "dave"];
 
 /// Returns a kit in which each account has deposited 1, 2 and 3 times its own number.
 fn given<P: Projection<Entity = Account>>(make: impl Fn() -> P + 'static) -> ProjectionTestKit<P> {
-    let keys = KEYS.into_iter().zip(1..);
-    keys.fold(ProjectionTestKit::new(Account, make), |kit, (key, n)| {
+    deposits(ProjectionTestKit::new(Account, make))
+}
+
+fn deposits<P: Projection<Entity = Account>>(kit: ProjectionTestKit<P>) -> ProjectionTestKit<P> {
+    KEYS.into_iter().zip(1..).fold(kit, |kit, (key, n)| {
         kit.given(key, [1, 2, 3].map(|times| Deposited { cents: n * times }))
     })
 }
 
 fn totals(kit: ProjectionTestKit<Totals>) -> Vec<u64> {
     kit.run(async |totals, _| totals.tables().cents.values().copied().collect())
+}
+
+fn totals_of_sink(mistake: Mistake) -> Vec<u64> {
+    let kit = ProjectionTestKit::of_sink(Account, move || {
+        let totals = Totals::new(mistake);
+        (ProjectionSpec::new("totals", EventQuery::of::<Account>(), totals.clone()), totals)
+    });
+    deposits(kit).run(async |totals, _| totals.tables().cents.values().copied().collect())
 }
 
 fn rejection(kit: ProjectionTestKit<Totals>) -> String {
@@ -129,6 +169,7 @@ fn rejection(kit: ProjectionTestKit<Totals>) -> String {
 fn correct_projection_passes() {
     let kit = given(|| Totals::new(Mistake::None)).given_stored("alice", "Deposited", 1, vec![100]);
     assert_eq!(totals(kit), [106, 12, 18, 24]);
+    assert_eq!(totals_of_sink(Mistake::None), [6, 12, 18, 24]);
 }
 
 #[test]
@@ -137,12 +178,17 @@ fn mistakes_are_detected() {
         (Mistake::CountsRepeats, "worker "),
         (Mistake::ComparesNothing, "late delivery to a deposed worker"),
         (Mistake::TwoTransactions, "the worker was dropped in the middle of the chunk"),
-        (Mistake::OrdersShards, "given alice 1"),
-        (Mistake::TakesTheFirst, "given alice 1"),
+        (Mistake::OrdersShards, "alice 1"),
+        (Mistake::TakesTheFirst, "alice 1"),
     ] {
-        let text = rejection(given(move || Totals::new(mistake)));
-        assert!(text.contains("depends on how its events are delivered"), "{mistake:?}: {text}");
-        assert!(text.contains(shown), "{mistake:?}: {text}");
+        let of_sink = failure_message(|| totals_of_sink(mistake));
+        for text in [rejection(given(move || Totals::new(mistake))), of_sink] {
+            assert!(
+                text.contains("depends on how its events are delivered"),
+                "{mistake:?}: {text}"
+            );
+            assert!(text.contains(shown), "{mistake:?}: {text}");
+        }
     }
 }
 
@@ -218,6 +264,33 @@ fn read_model_may_be_an_entity() {
     let kit = given(|| Summed).with(Sum);
     let sum = kit.run(async |_, node| node.entity::<Sum>("all").unwrap().ask(Balance).await.ok());
     assert_eq!(sum, Some(60));
+}
+
+#[test]
+fn embedded_read_model_gets_several_kinds_deletions_and_parked_events() {
+    #[derive(Serialize, Deserialize)]
+    struct Cents(u64);
+
+    let kit = ProjectionTestKit::of_sink(Account, || {
+        let model = ReadModel::new();
+        let sink = model.sink(|rows, cents: u64| {
+            if cents == 8 {
+                return Err(SinkError::rejected("planted"));
+            }
+            let before = rows.get::<Cents>()?.map_or(0, |row| row.0);
+            rows.put(Cents(before + cents))
+        });
+        let query = EventQuery::new().kind::<Account>(|it| it.cents).kind::<Sum>(|it| it.cents);
+        let spec = ProjectionSpec::new("cents", query, sink.table::<Cents>());
+        (spec.on_failure(FailurePolicy::Park { attempts: 1 }), model)
+    });
+    let taken = Taken { shard: ShardId(0), through: Position::ZERO, cents: 100 };
+    let kit = deposits(kit).given_deleted("bob").with(Sum).given_for(&Sum, "all", [taken]);
+    let rows = kit.run(async |model, _| {
+        let rows = model.find(all_rows::<Cents>()).await.unwrap().items;
+        rows.iter().map(|it| format!("{} {}", it.entity, it.row.0)).collect::<Vec<_>>()
+    });
+    assert_eq!(rows, ["account/alice 6", "account/carol 18", "account/dave 4", "sum/all 100"]);
 }
 
 /// Returns the database shared by all nodes.

@@ -46,4 +46,16 @@ impl<V: Send + 'static, S: Sink<V>> ProjectionSpec<V, S> {
     pub fn on_failure(self, on_failure: FailurePolicy) -> Self {
         Self { on_failure, ..self }
     }
+
+    /// Returns the projection's name.
+    #[must_use]
+    pub fn name(&self) -> &'static str {
+        self.name
+    }
+
+    /// Replaces the sink with one that is made from it, such as a wrapper that measures it.
+    pub fn map_sink<T: Sink<V>>(self, map: impl FnOnce(S) -> T) -> ProjectionSpec<V, T> {
+        let Self { name, query, sink, version, on_failure } = self;
+        ProjectionSpec { name, query, sink: map(sink), version, on_failure }
+    }
 }
