@@ -22,6 +22,8 @@ pages! {
     Coordination: "guides/coordination.md",
     EventQueries: "guides/event-queries.md",
     ReadModels: "guides/read-models.md",
+    Projections: "guides/projections.md",
+    Sinks: "guides/sinks.md",
     Gateway: "guides/gateway.md",
     Tenants: "guides/tenants.md",
     Deleting: "guides/deleting.md",

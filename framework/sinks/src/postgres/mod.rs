@@ -6,7 +6,7 @@
 //! Version 1 of the projection `sales` keeps its tables in the schema `sales_v1`. Readers use the
 //! views of the same names in the schema `sales`, which always show the active version.
 //!
-//! The page `docs/guides/read-models.md` has an example.
+//! The page `docs/guides/sinks.md` has an example.
 
 mod database;
 mod error;

@@ -3,7 +3,7 @@
 //! [`Valkey::cache`] creates a [`StateCache`] for one kind of entity. Register its
 //! [projection](StateCache::projection) on every node, and read it from any process.
 //!
-//! The page `docs/guides/read-models.md` has an example and describes the keys.
+//! The page `docs/guides/sinks.md` has an example and describes the keys.
 
 mod cache;
 mod fold;
