@@ -312,7 +312,7 @@ mod tests {
         for (file, subject) in [
             ("duractor", "duractor::EntityRef"),
             ("duractor", "duractor::ClientRef"),
-            ("duractor-testkit", "duractor_testkit::sim::SimEntity"),
+            ("duractor_testkit", "duractor_testkit::sim::SimEntity"),
         ] {
             let listing = std::fs::read_to_string(format!("{listings}/{file}.txt")).expect(file);
             let facts = listing.lines().skip_while(|line| *line != subject).skip(1);
