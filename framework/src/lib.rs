@@ -319,6 +319,11 @@ pub mod __private {
         result::Result::{self, Err, Ok},
         vec::Vec,
     };
+
+    /// Lets a node that gets no commands start without its entities' activities.
+    pub fn allow_missing_activities(node: crate::NodeBuilder) -> crate::NodeBuilder {
+        node.allow_missing_activities()
+    }
 }
 
 // Released plumbing for Duractor's other crates. Add new plumbing to `__private`.

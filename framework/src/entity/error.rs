@@ -281,6 +281,20 @@ pub enum AskError {
         /// The operation, such as `"take part in a transaction"`.
         what: &'static str,
     },
+    /// The command would have to wait for a [call](crate::Effect::wait_for) whose result the entity
+    /// has failed to handle. Deploy a release that handles it, or end the call as an operator.
+    #[error(
+        "{entity} is blocked by a call to {activity:?}: {reason}; fix the handler of \
+             `Resumed`, or run `duractor calls fail`"
+    )]
+    Blocked {
+        /// The entity.
+        entity: EntityId,
+        /// The activity's name.
+        activity: String,
+        /// The call's last error.
+        reason: String,
+    },
 }
 
 fn busy_cause(open: u64) -> String {

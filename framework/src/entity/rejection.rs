@@ -50,7 +50,7 @@ impl Rejection {
             }
             AskError::Journal(JournalError::DiskFull { .. }) => Self::DiskFull,
             AskError::Quarantined { .. } => Self::Quarantined,
-            AskError::Crashed { .. } => Self::Crashed,
+            AskError::Crashed { .. } | AskError::Blocked { .. } => Self::Crashed,
             AskError::RevisionMismatch { .. } => Self::RevisionMismatch,
             AskError::LimitReached { .. } | AskError::Journal(JournalError::TooLarge { .. }) => {
                 Self::Limit

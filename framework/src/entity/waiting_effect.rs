@@ -18,7 +18,7 @@ use crate::{
         erased_effect::{ErasedEffect, Lookup},
         error::AskError,
         event_sourced::EventSourced,
-        system_state::{Call, SystemRequest, activities::Waiter},
+        system_state::{Call, Origin, SystemRequest, activities::Waiter},
     },
 };
 
@@ -49,15 +49,16 @@ impl<E: EventSourced, R> Effect<E, R> {
     /// The call is as durable as any [other](Self::call), and continues if the caller stops
     /// waiting. A retry with the same [request id](crate::Ask::request_id) makes no second call and
     /// gets the same reply, also after a failover. A caller without a request id gets
-    /// [`AskError::Lost`] if the entity moves or restarts in the meantime.
+    /// [`AskError::Lost`] if the entity moves, restarts or is passivated in the meantime.
     ///
     /// The entity's other commands, reminders and timers wait until the call has ended, and
     /// transactions conflict with it, so the state does not change. Use
     /// [`interleave`](Self::interleave) to let them run.
     ///
-    /// If the entity is deleted in the meantime, the result is dropped, and the caller gets
-    /// [`AskError::AlreadyExecuted`]. While a member of the cluster runs a release without this
-    /// feature, the command fails with [`AskError::Unavailable`].
+    /// If the entity fails to handle the result, those commands keep waiting, and new asks fail
+    /// with [`AskError::Blocked`]. If it is deleted in the meantime, the result is dropped, and the
+    /// caller gets [`AskError::AlreadyExecuted`]. While a member of the cluster runs a release
+    /// without this feature, the command fails with [`AskError::Unavailable`].
     ///
     /// The compiler infers `C`, unless several commands wait for `A`. Write
     /// `Effect::wait_for::<Withdraw, _>(input)` in that case.
@@ -103,8 +104,17 @@ impl<E: EventSourced, R> Effect<E, R> {
             Ok(Ok(output)) => decide(entity, state, output, cx),
             Ok(Err(panic)) => resume_unwind(panic),
             Err(_) => {
-                let expired = SystemRequest::Invalid(AskError::Expired { entity: cx.id().clone() });
-                let effect = ErasedEffect { requests: vec![expired], ..ErasedEffect::default() };
+                let entity = cx.id().clone();
+                let error = match cx.origin.as_deref() {
+                    // The call records only an error that is not transient.
+                    Some(Origin::Activity { .. }) => {
+                        let reason = "its lookup took longer than `ask_timeout`".to_owned();
+                        AskError::Crashed { entity, reason }
+                    }
+                    _ => AskError::Expired { entity },
+                };
+                let requests = vec![SystemRequest::Invalid(error)];
+                let effect = ErasedEffect { requests, ..ErasedEffect::default() };
                 Self { effect, reply: ReplySource::Elsewhere }
             }
         };

@@ -1,6 +1,9 @@
 //! Commands that wait for a call or a lookup. The model-based test adds faults and random programs.
 
-use std::{future::IntoFuture, panic::resume_unwind};
+use std::{
+    future::{IntoFuture, pending},
+    panic::resume_unwind,
+};
 
 use duractor::{
     CommandError, Metadata, RequestId, TransactionError,
@@ -27,6 +30,10 @@ commands! {
     /// Returns the balance of another account.
     struct Audit(String) -> i64;
 }
+
+/// The withdrawals whose results the account fails to handle.
+const PANICS: i64 = 13;
+const LOOKS_FOR_EVER: i64 = 14;
 
 struct Account;
 
@@ -61,7 +68,13 @@ impl Account {
 
     #[handle]
     fn cleared(clear: Resumed<Withdraw, Clear>) -> Result<Effect<Self, i64>, Refused> {
-        clear.result.map_err(|_| Refused::NotCleared)?;
+        match clear.input.0 {
+            PANICS => resume_unwind(Box::new("a bug")),
+            LOOKS_FOR_EVER => {
+                return Ok(Effect::lookup(|_| pending::<()>(), |_, _, (), _| Effect::reply(0)));
+            }
+            _ => clear.result.map_err(|_| Refused::NotCleared)?,
+        }
         Ok(Self::persist(Moved(-clear.input.0)).reply(|balance| *balance).cancel_timer("fee"))
     }
 
@@ -264,6 +277,39 @@ fn operator_can_end_a_call_although_the_mailbox_is_crowded() {
         let (reply, _) = join(withdraw, join(join_all(crowd), fail)).await;
         assert_eq!(reply.unwrap_err().rejected(), Some(Refused::NotCleared));
     });
+}
+
+/// Cause: commands waited for an exclusive call whose result the entity could not handle.
+/// Consequence: they all timed out, and nothing named the cause. Fix: asks fail with that cause.
+#[test]
+fn blocked_entity_names_the_cause_and_an_operator_frees_it() {
+    for (cents, cause) in [(PANICS, "a bug"), (LOOKS_FOR_EVER, "its lookup took longer")] {
+        passes(sim(), 1, async |world: World| {
+            let owner = account(&world, 1, 0).await.owner().unwrap().0;
+            let account = account(&world, owner % 3 + 1, 100).await;
+            let withdraw = || account.withdraw(cents, false).request_id(id("w")).timeout(secs(6));
+            assert!(withdraw().await.unwrap_err().is_transient());
+            let retried = format!("{:?}", withdraw().await);
+            let read = account.balance().await.unwrap_err();
+            assert!(!read.is_transient());
+            for error in [retried, read.to_string()] {
+                assert_mentions(&error, &[cause, "duractor calls fail"]);
+            }
+
+            let number = account.pending_work().await.unwrap().calls[0].number;
+            let change = CallChange::Fail { reason: "stuck".into() };
+            world
+                .node(1)
+                .unwrap()
+                .inspect()
+                .change_call(account.id(), number, change)
+                .await
+                .unwrap();
+            let is_free = async || account.balance().await.is_ok_and(|cents| cents == 100);
+            world.until("the entity is free", secs(30), is_free).await;
+            assert_mentions(&format!("{:?}", withdraw().await), &["no longer has its reply"]);
+        });
+    }
 }
 
 #[test]

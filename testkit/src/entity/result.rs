@@ -234,8 +234,9 @@ impl<E: EventSourced, C: Command> CommandResult<E, C> {
 
 fn pending_message<C: Command>() -> String {
     format!(
-        "{} has no reply yet: the entity has stashed it.\nKeep the result of `run`, run a \
-         command that unstashes it, and read the result again; or check `is_waiting`.",
+        "{} has no reply yet: the entity has stashed it, or it waits for a call or a lookup.\n\
+         Keep the result of `run`, run a command that unstashes it or call `advance`, and read \
+         the result again; or check `is_waiting`.",
         C::schema()
     )
 }

@@ -65,6 +65,7 @@ use std::{collections::BTreeSet, fmt::Debug, marker::PhantomData, sync::Arc, tim
 
 use bytes::Bytes;
 use duractor::{
+    __private::allow_missing_activities,
     BoxError, EntityId, Env, Event, EventSourced, Journal, Node, NodeBuilder, Projection,
     projection::{ProjectionError, ProjectionSpec, Sink},
     testing::register_shared,
@@ -259,7 +260,7 @@ impl<P: Projection> ProjectionTestKit<P> {
         let journal = MemoryJournal::new(SHARDS, Limits::default());
         let entities = self.store(journal.as_ref(), &env).await?;
         let node = node.env(env).journal(journal).snapshots(Arc::new(MemorySnapshots::new()));
-        let node = register_shared(node, self.entity.clone());
+        let node = register_shared(allow_missing_activities(node), self.entity.clone());
         let node = self.others.iter().fold(node, |node, register| register(node)).start().await?;
         let mut tokens = Vec::new();
         for entity in &entities {

@@ -395,3 +395,32 @@ mod slow {
         world.advance(secs(3)).await;
     }
 }
+
+#[test]
+fn kit_needs_none_of_the_entitys_activities() {
+    struct Caller;
+
+    #[entity(kind = "caller")]
+    impl Caller {
+        fn apply(_: &mut (), _: &Deposited) {}
+
+        #[handle]
+        fn finished(_: duractor::activity::Finished<Deposit>) {}
+    }
+
+    #[derive(Default)]
+    struct Latest(AtomicU64);
+
+    impl Projection for Latest {
+        const NAME: &'static str = "latest";
+        type Entity = Caller;
+
+        async fn project(&self, chunk: Chunk<Deposited>, _: &Singleton) -> Result<(), BoxError> {
+            chunk.events.iter().for_each(|it| self.0.store(it.event.cents, Ordering::Relaxed));
+            Ok(())
+        }
+    }
+
+    let kit = ProjectionTestKit::new(Caller, Latest::default).given("a", [Deposited { cents: 7 }]);
+    assert_eq!(kit.seeds(0).run(async |latest, _| latest.0.load(Ordering::Relaxed)), 7);
+}

@@ -11,7 +11,7 @@ use syn::{
 
 use super::{
     reply::Reply,
-    types::{Types, is_named, text},
+    types::{Types, arguments, is_named, text},
 };
 use crate::{
     attrs::{Attrs, Place},
@@ -45,6 +45,7 @@ const TAKEN: &[&str] = &[
 ];
 
 /// The source of a method's argument.
+#[derive(PartialEq)]
 pub(super) enum Argument {
     Entity,
     State,
@@ -117,7 +118,15 @@ impl Method {
                 }
                 Argument::LookedUp
             } else if let Some(argument) = borrowed(&input.ty, types)? {
+                if argument == Argument::State && arguments.contains(&argument) {
+                    let text = "another parameter already borrows the state; remove the `&` from \
+                                the one that the caller provides";
+                    return Err(Error::new_spanned(&input.ty, text));
+                }
                 argument
+            } else if !is_existing && is_call_result(&input.ty) {
+                let text = "this is a command already; write `#[handle]` instead of `#[command]`";
+                return Err(Error::new_spanned(&input.ty, text));
             } else {
                 owned.push(PatType { attrs: mem::take(&mut input.attrs), ..input.clone() });
                 if is_existing { Argument::Command } else { Argument::Field(name_of(input)?) }
@@ -138,9 +147,18 @@ impl Method {
             }
         };
         let lookup = lookup.map(|name| Call::lookup(name, &arguments, &command, block));
+        let lookup = lookup.transpose()?;
+        if lookup.is_some() {
+            // The lookup may be the only user of a field.
+            function.sig.inputs.iter_mut().for_each(|input| {
+                if let FnArg::Typed(input) = input {
+                    input.attrs.push(parse_quote!(#[allow(unused_variables)]));
+                }
+            });
+        }
         let call = Call { function: function.sig.ident.clone(), arguments };
         let visibility = function.vis.clone();
-        Ok(Self { visibility, command, definition, call, lookup: lookup.transpose()?, reply })
+        Ok(Self { visibility, command, definition, call, lookup, reply })
     }
 
     /// Rejects the method if one of the `earlier` ones has the same stored name.
@@ -276,6 +294,13 @@ fn borrowed(ty: &Type, types: &Types) -> Result<Option<Argument>> {
         _ => return Ok(None),
     };
     Err(Error::new_spanned(ty, problem))
+}
+
+fn is_call_result(ty: &Type) -> bool {
+    matches!(
+        (is_named(ty, "Finished"), is_named(ty, "Resumed"), arguments(ty).len()),
+        (true, _, 1) | (_, true, 2)
+    )
 }
 
 fn name_of(input: &PatType) -> Result<Ident> {

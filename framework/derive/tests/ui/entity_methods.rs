@@ -52,6 +52,12 @@ impl Cart {
     #[command]
     fn looks_at_the_state(#[lookup(stock)] stock: u64) {}
 
+    #[command]
+    fn borrows_twice(items: &Items, others: &Items) {}
+
+    #[command]
+    fn defines_a_result(charge: Finished<Charge>) {}
+
     async fn stock(items: &Items) -> u64 {}
 }
 

@@ -60,12 +60,16 @@ impl Wait {
 
     /// Takes the reply to a `Resumed`, and tags it as the reply to the command that has waited.
     pub(super) fn take_reply(&mut self, resumed: &dyn Envelope) {
-        let Some(waiter) = self.answered() else { return };
+        let Some(waiter) = self.answered().filter(|_| resumed.has_handler()) else { return };
         let retag = |reply: Bytes| {
             let (_, untagged) = postcard::take_from_bytes::<&str>(&reply).ok()?;
             Some([&postcard::to_stdvec(&waiter.command).ok()?, untagged].concat().into())
         };
-        self.reply = resumed.encode_reply().ok().and_then(retag);
+        let warn = |error: &CodecError| {
+            let command = &waiter.command;
+            tracing::warn!(command, %error, "a command has waited for a call, but gets no reply");
+        };
+        self.reply = resumed.encode_reply().inspect_err(warn).ok().and_then(retag);
     }
 
     pub(super) fn reply(&self) -> Option<Bytes> {
@@ -88,6 +92,10 @@ fn has_caller(options: &Options) -> bool {
     !options.is_tell && !options.timer && options.origin.as_ref().is_none_or(|it| it.wants_reply())
 }
 
+fn is_ask(envelope: &dyn Envelope) -> bool {
+    !envelope.is_accepted_work() && !envelope.options().is_tell
+}
+
 /// Commands that wait for a call.
 impl StateMachine {
     /// Completes the record of a command that waits, and finds the command that this one answers.
@@ -104,8 +112,10 @@ impl StateMachine {
                 let waiter = self.meta.calls().get(number).and_then(|call| call.waiter.clone());
                 wait.ends = waiter.map(|waiter| (*number, waiter));
             } else if effect.lookup.is_none() && self.meta.exclusive_call() == Some(*number) {
-                // No command could unstash it.
-                return Err(self.limit("stashed results of an exclusive call", 0));
+                let entity = self.context.entity.clone();
+                let reason = "it stashed the result of an exclusive call, which no other command \
+                              could unstash";
+                return Err(Halt::Refuse(AskError::Crashed { entity, reason: reason.to_owned() }));
             }
         }
         let Some(waiter) = effect.waiter() else { return Ok(wait) };
@@ -170,7 +180,7 @@ impl StateMachine {
             let error = reused_id(envelope.name());
             return self.reject(envelope, error);
         }
-        self.set_aside(rules, envelope, rank_of_call(number))
+        self.set_aside(rules, envelope, Some(number), rank_of_call(number))
     }
 
     /// Returns the completion of a delivery that has waited, still without its reply.
@@ -244,10 +254,24 @@ impl StateMachine {
 
     /// Sets such a command aside.
     pub(crate) fn defer(&mut self, rules: &Rules, envelope: BoxEnvelope) -> Decision {
-        self.set_aside(rules, envelope, DEFERRED)
+        self.set_aside(rules, envelope, self.meta.exclusive_call(), DEFERRED)
     }
 
-    fn set_aside(&mut self, rules: &Rules, envelope: BoxEnvelope, rank: u64) -> Decision {
+    /// Stashes a command that waits for a call or a lookup. An ask fails instead if the call is
+    /// unlikely to end without an operator.
+    fn set_aside(
+        &mut self,
+        rules: &Rules,
+        envelope: BoxEnvelope,
+        call: Option<u64>,
+        rank: u64,
+    ) -> Decision {
+        if let Some(call) = call.and_then(|number| self.meta.calls().get(&number))
+            && let Some(reason) = call.last_rejection().filter(|_| is_ask(&*envelope))
+        {
+            let (entity, activity) = (self.context.entity.clone(), call.input.command.clone());
+            return self.reject(envelope, AskError::Blocked { entity, activity, reason });
+        }
         if let Err(halt) = self.check_room_to_wait(rules, &*envelope) {
             return self.halt(envelope, halt);
         }
@@ -259,8 +283,7 @@ impl StateMachine {
     /// the call must still fit.
     fn check_room_to_wait(&self, rules: &Rules, envelope: &dyn Envelope) -> Result<(), Halt> {
         let waiting = self.stash.as_ref().map_or(0, |stash| stash.from_callers);
-        let is_ask = !envelope.is_accepted_work() && !envelope.options().is_tell;
-        if is_ask && waiting > 0 && waiting + 1 >= rules.settings.mailbox {
+        if is_ask(envelope) && waiting > 0 && waiting + 1 >= rules.settings.mailbox {
             return Err(Halt::Refuse(AskError::Busy {
                 entity: self.context.entity.clone(),
                 waiting,

@@ -13,6 +13,9 @@ pub(crate) const ACTIVITY_LEVEL: u16 = 7;
 /// The cluster level from which every member can replay a command that waits for a call.
 pub(crate) const WAITER_LEVEL: u16 = 9;
 
+/// The start of a call's last error if its entity has rejected the result. This text is stored.
+pub(crate) const REJECTED: &str = "the entity cannot handle the result";
+
 /// A random idempotency key.
 pub(crate) type CallKey = [u8; 16];
 
@@ -35,6 +38,13 @@ pub(crate) struct PendingCall {
     /// The command that waits for the result. It is stored separately.
     #[serde(skip)]
     pub(crate) waiter: Option<Arc<Waiter>>,
+}
+
+impl PendingCall {
+    /// Returns the call's last error if it says that the entity has rejected a result.
+    pub(crate) fn last_rejection(&self) -> Option<String> {
+        self.last_error.clone().filter(|error| error.starts_with(REJECTED))
+    }
 }
 
 /// A command that waits for a call. This type is stored, so its fields must stay in this order.

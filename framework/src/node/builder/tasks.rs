@@ -43,6 +43,11 @@ impl NodeBuilder {
         self
     }
 
+    pub(crate) fn allow_missing_activities(mut self) -> Self {
+        self.services.get_mut::<ActivityService>().allows_missing = true;
+        self
+    }
+
     /// Registers a [workflow](crate::workflow). Its activities must be registered too.
     pub fn workflow<W: Workflow>(self) -> Self {
         self.register(Run::<W>::default())

@@ -63,6 +63,8 @@ pub(crate) struct ActivityService {
     duplicate: Option<&'static str>,
     /// A kind that handles the result of an activity that is not registered, and that activity.
     missing: Option<(String, String)>,
+    /// Whether the node starts nevertheless, because it gets no commands.
+    pub(crate) allows_missing: bool,
 }
 
 impl ActivityService {
@@ -106,7 +108,7 @@ impl Service for ActivityService {
     }
 
     fn prepare<'a>(&'a mut self, node: &'a mut Startup) -> Starting<'a> {
-        let missing = self.missing.take().filter(|_| !node.quiet);
+        let missing = self.missing.take().filter(|_| !node.quiet && !self.allows_missing);
         let error = missing.map(|(kind, activity)| NodeError::MissingActivity { kind, activity });
         Box::pin(async move { error.map_or(Ok(()), Err) })
     }

@@ -9,20 +9,12 @@ use crate::{
         metadata::Metadata,
         system_state::{
             Origin,
-            activities::{PendingCall, Stop},
+            activities::{REJECTED, Stop},
         },
     },
     net::framing::short,
     runtime::actor::work::{BACKOFF, CallWork, is_rejection, offer, record_completion},
 };
-
-/// The start of a call's last error if its entity has rejected the result. This text is stored.
-const REJECTED: &str = "the entity cannot handle the result";
-
-/// Returns the call's last error if it says that the entity has rejected a result.
-pub(super) fn last_rejection(call: &PendingCall) -> Option<String> {
-    call.last_error.clone().filter(|error| error.starts_with(REJECTED))
-}
 
 /// Returns the result of a call that was stopped.
 pub(super) fn stopped(stop: &Stop) -> RawResult {

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use super::{
     Runners,
     api::{ActivityError, ActivitySettings, Attempt},
-    report::{last_rejection, report, stopped},
+    report::{report, stopped},
     runner::Runner,
     signals::{Interruption, Signals},
 };
@@ -36,7 +36,7 @@ pub(super) async fn run(work: CallWork) -> WorkOutcome {
     }
     let runners = mailbox.kind.shared.state::<Runners>();
     let runner = runners.0.get(call.input.command.as_str()).map(Arc::as_ref);
-    let reported = match (&call.stop, runner, last_rejection(call)) {
+    let reported = match (&call.stop, runner, call.last_rejection()) {
         (Some(stop), ..) => report(&work, &stopped(stop)).await,
         // A node that has the activity must still learn of the rejection.
         (None, None, rejection) => {
