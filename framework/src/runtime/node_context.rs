@@ -5,6 +5,7 @@ mod admission;
 use std::{
     any::Any,
     future::poll_fn,
+    panic::AssertUnwindSafe,
     sync::{
         Arc, OnceLock, Weak,
         atomic::{AtomicBool, AtomicU16, AtomicU64, AtomicUsize, Ordering::SeqCst},
@@ -77,7 +78,7 @@ pub(crate) const CLAIM_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const TENANT_LEVEL: u16 = 5;
 
 /// A handle of the running node, whose type this layer cannot name.
-pub(crate) type NodeSlot = Arc<SetOnce<Weak<dyn Any + Send + Sync>>>;
+pub(crate) type NodeSlot = Arc<AssertUnwindSafe<SetOnce<Weak<dyn Any + Send + Sync>>>>;
 
 /// Returns the error for a command that timed out waiting for the claim.
 pub(crate) fn not_claimed(shard: ShardId) -> AskError {
