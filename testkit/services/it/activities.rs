@@ -3,12 +3,10 @@
 use duractor::{
     EntityId,
     activity::{ActivityError, ActivityFailure, ActivitySettings, Attempt, Finished, Interruption},
-    cluster::event::{ClusterEvent, state_entity},
     inspect::{CallChange, CallInfo, Cursor},
 };
-use duractor_journal::{AppendBatch, NewEvent};
 
-use crate::common::*;
+use crate::{common::*, levels::with_member_at};
 
 /// What the mock system does with a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -387,28 +385,7 @@ fn cluster(attempts: &Attempts) -> Sim {
 fn call_is_rejected_while_a_member_has_a_release_without_activities() {
     let attempts = Attempts::default();
     passes(cluster(&attempts), 1, async |world: World| {
-        world.shut_down(3).await;
-        // Let the node's last report expire, and record that it last ran a release of level 6.
-        world.advance(secs(5)).await;
-        let mut nodes = [1, 2].into_iter().filter_map(|node| world.node(node));
-        let leader = nodes.find(|node| node.leader().is_leader()).unwrap();
-        let state = leader.cluster().unwrap().state();
-        let member = *state.members.keys().find(|member| member.node == NodeId(3)).unwrap();
-        let (roles, zone, rack, version, reason) = Default::default();
-        let (weight, level) = (100, 6);
-        let event =
-            ClusterEvent::Described { member, roles, zone, rack, version, weight, level, reason };
-        let batch = AppendBatch {
-            entity: state_entity(3).unwrap(),
-            epoch: leader.site_runtime().confirm(ShardId(0)).await.unwrap(),
-            expected_seq: Seq(state.revision),
-            timestamp: world.now(),
-            request: None,
-            events: vec![NewEvent::new(event.schema().name, 1, event.encode().unwrap())],
-        };
-        leader.journal().append(batch).await.unwrap();
-        world.advance(secs(2)).await;
-
+        let leader = with_member_at(&world, 6).await;
         let order = leader.entity::<Order>("1").unwrap();
         let error = order.ask(Pay(Plan::SucceedAt(1))).await.unwrap_err();
         assert_mentions(&error.to_string(), &["needs cluster level 7"]);

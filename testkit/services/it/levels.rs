@@ -19,7 +19,7 @@ pub(crate) async fn with_member_at(world: &World, level: u16) -> Arc<Node> {
     let event =
         ClusterEvent::Described { member, roles, zone, rack, version, weight, level, reason };
     let batch = AppendBatch {
-        entity: state_entity(1).unwrap(),
+        entity: state_entity(leader.journal().shards()).unwrap(),
         epoch: leader.site_runtime().confirm(ShardId(0)).await.unwrap(),
         expected_seq: Seq(state.revision),
         timestamp: world.now(),
