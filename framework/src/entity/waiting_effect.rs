@@ -3,10 +3,11 @@
 use std::{
     panic::{AssertUnwindSafe, resume_unwind},
     sync::Arc,
+    thread,
 };
 
-use futures_util::FutureExt;
-use tokio::sync::oneshot;
+use futures_util::{FutureExt, future::BoxFuture};
+use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use crate::{
     codec::command::Command,
@@ -15,12 +16,17 @@ use crate::{
         command_set::check_known,
         context::Context,
         effect::{Continuation, Effect, EffectBuilder, Handle, ReplySource},
+        erased::DynEntity,
         erased_effect::{ErasedEffect, Lookup},
         error::AskError,
         event_sourced::EventSourced,
         system_state::{Call, Origin, SystemRequest, activities::Waiter},
     },
 };
+
+/// A function that begins a lookup's step. The future yields `None` if the step has timed out.
+type Step<T> =
+    Box<dyn FnOnce(&dyn DynEntity) -> BoxFuture<'static, Option<thread::Result<T>>> + Send>;
 
 impl<E: EventSourced> EffectBuilder<E> {
     /// Finishes the effect with a call for which the command waits. The events are committed before
@@ -94,16 +100,30 @@ impl<E: EventSourced, R> Effect<E, R> {
     where
         F: Future<Output: Send + 'static> + Send + 'static,
     {
+        let begin = |entity: &dyn DynEntity| {
+            let entity = entity.typed::<E>().clone();
+            AssertUnwindSafe(async move { step(entity).await }).catch_unwind().map(Some).boxed()
+        };
+        Self::after_step(Box::new(begin), decide)
+    }
+
+    /// Stashes the command until a step has ended.
+    fn after_step<T: Send + 'static>(
+        begin: Step<T>,
+        decide: impl FnOnce(&E, &E::State, T, &Context) -> Self + Send + 'static,
+    ) -> Self {
         let (sender, mut receiver) = oneshot::channel();
         let lookup: Lookup = Box::new(|entity| {
-            let entity = entity.typed::<E>().clone();
-            let step = AssertUnwindSafe(async move { step(entity).await }).catch_unwind();
-            Box::pin(step.map(|output| drop(sender.send(output))))
+            begin(entity).map(|output| drop(output.map(|it| sender.send(it)))).boxed()
         });
         let resume = move |entity: &E, state: &E::State, cx: &Context| match receiver.try_recv() {
             Ok(Ok(output)) => decide(entity, state, output, cx),
             Ok(Err(panic)) => resume_unwind(panic),
-            Err(_) => {
+            // The entity has restarted, and the step that its predecessor began still runs.
+            Err(TryRecvError::Empty) => {
+                Self::after_step(Box::new(|_| receiver.map(Result::ok).boxed()), decide)
+            }
+            Err(TryRecvError::Closed) => {
                 let entity = cx.id().clone();
                 let error = match cx.origin.as_deref() {
                     // The call records only an error that is not transient.

@@ -251,6 +251,13 @@ fn reminder_waits_for_an_earlier_one_that_is_not_committed() {
     passes(sim(), 392, script);
 }
 
+/// Cause: an entity that restarted during a lookup handled the command before the step had ended.
+/// Consequence: the command expired at once. Fix: it waits for that step again.
+#[test]
+fn lookup_survives_a_restart_of_its_entity() {
+    passes(sim(), 201, script);
+}
+
 mod slow {
     use duractor::planted::{Defect, plant_defect};
 
