@@ -91,8 +91,8 @@ pub(super) struct Trace {
     pub(super) steps: Vec<Step>,
     /// The periods in which the entity may have lost its timers: moves and crashes.
     pub(super) restarts: Vec<(Instant, Instant)>,
-    /// Whether a restore may have undone the last steps.
-    pub(super) is_restored: bool,
+    /// Whether a crash or a restore may have undone the last steps.
+    pub(super) may_be_undone: bool,
 }
 
 pub(super) struct Shared {
@@ -120,6 +120,12 @@ impl Shared {
         self.calls.lock().unwrap().insert(attempt.idempotency_key().to_owned(), op);
         sleep(self.program.ops[op].wait.unwrap().takes).await;
         Ok(())
+    }
+
+    /// Cuts a node's power, which undoes the decisions that it has not committed.
+    pub(super) fn crash(&self, world: &World, node: u32) {
+        world.crash(node);
+        self.traces.lock().unwrap().iter_mut().for_each(|trace| trace.may_be_undone = true);
     }
 
     /// Records that an entity may have restarted at any time since `since`.
@@ -154,15 +160,15 @@ impl Machine {
     /// Adds the last decision to its entity's trace.
     fn accept(&self) {
         let Some((entity, step)) = self.decided.lock().unwrap().take() else { return };
-        let Trace { steps, is_restored, .. } = &mut self.shared.traces.lock().unwrap()[entity];
+        let Trace { steps, may_be_undone, .. } = &mut self.shared.traces.lock().unwrap()[entity];
         // If the entity is at this revision again, the earlier decisions were not committed.
         steps.truncate(steps.partition_point(|it| it.revision < step.revision));
-        // Duractor's own events may have raised the revision since a restore.
+        // Duractor's own events may have raised the revision since then.
         let events_after = |it: &Step| match it.command {
             Handled::Op(op) if self.shared.program.ops[op].actions.contains(&Action::Delete) => 0,
             _ => it.state.events + 1,
         };
-        if std::mem::take(is_restored) {
+        if std::mem::take(may_be_undone) {
             while steps.pop_if(|it| events_after(it) != step.state.events).is_some() {}
         }
         steps.push(step);

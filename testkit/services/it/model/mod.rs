@@ -60,8 +60,7 @@ async fn script(world: World) -> Result<(), String> {
     };
     let mut sent: Vec<_> = sent.into_iter().flatten().map(kept).collect();
     if let Some((began, backup)) = &backup {
-        (1..=3).for_each(|node| world.crash(node));
-        shared.traces.lock().unwrap().iter_mut().for_each(|trace| trace.is_restored = true);
+        (1..=3).for_each(|node| shared.crash(&world, node));
         world.restore(backup).await;
         (0..KEYS.len()).for_each(|entity| shared.restarted(entity, *began));
     }
@@ -209,7 +208,7 @@ async fn disturb(world: &World, shared: &Shared, crashes: bool) {
     }
     if crashes {
         let (node, began) = (1 + rng.below(3) as u32, Instant::now());
-        world.crash(node);
+        shared.crash(world, node);
         sleep(millis(rng.below(1_000))).await;
         world.restart(node);
         sleep(secs(2)).await;
