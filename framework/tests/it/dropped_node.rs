@@ -48,7 +48,8 @@ fn dropped_node_is_freed_with_its_runtime() {
 }
 
 /// Drops a start `polls` polls after it has created `file`, and checks that another start succeeds
-/// in the same directory. `builder` is told which is the first. Returns `false` if that completed.
+/// in the same directory. The flag of `builder` is set for the first start. Returns `false` if the
+/// first start completed before it could be dropped.
 async fn drop_start(builder: impl Fn(&Path, bool) -> NodeBuilder, file: &str, polls: u32) -> bool {
     let dir = tempfile::tempdir().unwrap();
     let (mut start, file, mut left) =
