@@ -104,8 +104,8 @@ fn a_script_on_processes_fails() {
 fn a_node_that_died_by_itself_does_not_pass_for_killed() {
     let name = "stage::a_node_that_died_by_itself_does_not_pass_for_killed";
     OnProcesses::new(app).shards(1).test(name, async |processes: Processes| {
+        processes.ask::<Account, _>("one", Deposit { cents: 1 }).await.expect("taken");
         let account = processes.client().entity::<Account>("one").expect("it is registered");
-        account.ask(Deposit { cents: 1 }).timeout(secs(60)).await.expect("taken");
         // No node survives to reply.
         let _ = account.ask(Abort).timeout(secs(3)).await;
         for node in 1..=3 {
