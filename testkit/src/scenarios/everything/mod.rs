@@ -127,6 +127,12 @@ async fn run_load(swarm: &Swarm, rng: &mut Rng) -> Checked {
     for world in swarm.worlds() {
         world.until_whole().await?;
     }
+    // A write can still be on its way when its caller gives up, and would then follow the checks'
+    // first read. It expires within its own time limit.
+    let abandoned = swarm.state().abandoned;
+    if let Some(abandoned) = abandoned {
+        tokio::time::sleep_until(abandoned + entities::ASK_TIMEOUT).await;
+    }
     Ok(())
 }
 

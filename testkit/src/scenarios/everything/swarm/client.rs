@@ -79,6 +79,8 @@ impl<'a> Client<'a> {
                 .writes
                 .insert(write, Request { acked: Some(run.now()), ..request });
             run.recorder.update(|report| report.acked += 1);
+        } else {
+            swarm.state().abandoned = Some(Instant::now());
         }
         outcome.is_ok()
     }

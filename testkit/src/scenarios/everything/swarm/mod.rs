@@ -151,6 +151,8 @@ pub(crate) struct State {
     pub(crate) failovers: Vec<(Arc<World>, Option<u64>)>,
     /// When the faults of the current load end.
     pub(crate) faults_until: Option<Instant>,
+    /// When a client last gave up on a write.
+    pub(crate) abandoned: Option<Instant>,
     last_write: u64,
     pub(crate) deferred: Vec<Deferred>,
 }
