@@ -511,6 +511,12 @@ pub trait Journal: Send + Sync + 'static {
         self.inner()?.tier()
     }
 
+    /// Returns the journal's directory, which knows whether it is a copy.
+    #[doc(hidden)]
+    fn directory(&self) -> Option<std::sync::Arc<dyn crate::origin::Directory>> {
+        self.inner()?.directory()
+    }
+
     /// Stops accepting writes, completes the accepted ones, and closes all files. Later calls fail
     /// with [`JournalError::Closed`].
     fn shutdown(&self) -> BoxFuture<'static, ()>;

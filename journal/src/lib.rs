@@ -50,6 +50,8 @@ pub mod id;
 pub mod journal;
 pub mod log;
 pub mod memory;
+#[doc(hidden)]
+pub mod origin;
 #[cfg(feature = "planted")]
 #[doc(hidden)]
 pub mod planted;

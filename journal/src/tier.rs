@@ -8,15 +8,20 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
-/// The time between removing a log's claims on its objects and removing the objects. A process that
-/// still needs them, such as the original of a copied directory, claims them again meanwhile.
+/// The time between removing the claims that nobody renews and removing their objects. A process
+/// of a release without renewals claims them again meanwhile.
 #[doc(hidden)]
 pub const GRACE: Duration = Duration::from_secs(6);
 
-/// The time after which a running process publishes its claim under a new name. That tells its
-/// objects from those of a process that has stopped.
+/// The time after which a running process checks its claim, and publishes it under a new name. That
+/// tells its objects from those of a process that has stopped. Earlier releases take a process for
+/// stopped after 28 seconds.
 #[doc(hidden)]
-pub const RENEWAL: Duration = Duration::from_secs(20);
+pub const RENEWAL: Duration = Duration::from_secs(22);
+
+/// The time between two removals of a process's replaced claims.
+#[doc(hidden)]
+pub const CLEAN_UP: Duration = Duration::from_secs(240);
 
 /// The settings of tiered history.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,8 +41,8 @@ pub struct TierConfig {
     /// How long the objects of a replaced file are kept for an old snapshot of the volume.
     /// Defaults to 7 days. An erasure or a new encryption key ends that early.
     pub keep_ms: u64,
-    /// Whether a directory counts as a copy unless its [volume](crate::disk::Disk::volume) is known
-    /// to be the same. Defaults to `true`. Otherwise a clone can remove its original's events.
+    /// Whether a directory on a volume that is, or may be, a clone keeps its original's objects.
+    /// Defaults to `true`. Otherwise a clone at the same path can remove its original's events.
     pub detect_clones: bool,
 }
 
@@ -76,6 +81,12 @@ pub trait TierStore: Send + Sync + 'static {
     /// Writes an object, and succeeds only once it has read the same contents back. A secret object
     /// is encrypted under the node's current key, if it has one.
     fn put(&self, name: String, contents: Bytes, is_secret: bool) -> Pending<()>;
+
+    /// Writes an object that is not secret, and that the log reads back later. Defaults to
+    /// [`put`](Self::put).
+    fn put_unverified(&self, name: String, contents: Bytes) -> Pending<()> {
+        self.put(name, contents, false)
+    }
 
     /// Reads an object, or returns `None` if it does not exist.
     fn get(&self, name: String) -> Pending<Option<Bytes>>;

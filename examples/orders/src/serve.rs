@@ -275,8 +275,8 @@ pub async fn serve_configured(
         let ready = |service| ready(Listening { service, admin: admin_address });
         let served = run(&node, model, &admin, listen, outside, stop, ready).await;
         // Finish accepted commands and save due snapshots, even if binding the port failed.
-        node.shutdown().await;
-        served
+        let stopped = node.try_shutdown().await;
+        served.and(stopped.map_err(Into::into))
     };
     let served = served.await;
     if let Some(cluster) = cluster {

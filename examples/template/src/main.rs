@@ -47,7 +47,7 @@ async fn serve() -> Result<(), Box<dyn Error>> {
     let routes = Router::new().route("/counters/{key}", post(increment)).with_state(node.clone());
     println!("listening on http://{}", listener.local_addr()?);
     let served = axum::serve(listener, routes).with_graceful_shutdown(stop).await;
-    node.shutdown().await;
+    node.try_shutdown().await?;
     Ok(served?)
 }
 

@@ -150,5 +150,6 @@ function nodeState(node) {
   if (node.phase !== "joined") return pill("warn", node.phase);
   if (node.drain) return pill("warn", node.drain === "decommission" ? "decommissioned" : "drained");
   if (!node.ready) return pill("warn", node.ready === false ? "not ready" : "no answer");
+  if (node.directory === "copy") return pill("warn", "copied directory");
   return node.disk === "low" ? pill("warn", "disk low") : pill("good", "up");
 }

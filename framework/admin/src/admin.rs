@@ -144,6 +144,7 @@ impl Admin {
         let watcher = Watcher::new(config.clone(), Env::production());
         let policy = Policy { config, users, problems: Vec::new() };
         let context = Context::new(Env::production(), &data_dir, policy);
+        context.backup_setup.get_or_init(|| backups.clone());
         let mut registry = Registry::new(context.clone());
         routes::register(&mut registry);
         let (router, document, queries) = registry.finish();

@@ -89,6 +89,8 @@ pub(crate) struct Context {
     pub(crate) warnings: Mutex<BTreeSet<String>>,
     /// Set once the node has started.
     pub(crate) node: OnceLock<Node>,
+    /// The settings of the backups, which know whether the node's start waits for their store.
+    pub(crate) backup_setup: OnceLock<duractor_backup::BackupSetup>,
     /// Set before `node`, if backups are configured.
     pub(crate) backup: OnceLock<duractor_backup::Backup>,
     /// Set before `node`, if `site.name` is configured.
@@ -113,6 +115,7 @@ impl Context {
             application_ready: AtomicBool::new(true),
             warnings: Mutex::default(),
             node: OnceLock::new(),
+            backup_setup: OnceLock::new(),
             backup: OnceLock::new(),
             site: OnceLock::new(),
             policy: RwLock::new(Arc::new(policy)),
@@ -128,8 +131,15 @@ impl Context {
     }
 
     pub(crate) fn node(&self) -> Result<&Node, ApiError> {
-        let starting = "this node is starting, or is waiting for the other nodes of its cluster";
-        self.node.get().ok_or_else(|| ErrorCode::Unavailable.because(starting))
+        self.node.get().ok_or_else(|| {
+            ErrorCode::Unavailable.because(match self.backup_setup.get() {
+                Some(setup) if setup.is_checking() => {
+                    "this node has no data, and waits until backup.url confirms that it has no \
+                     backup; its log has the cause"
+                }
+                _ => "this node is starting, or is waiting for the other nodes of its cluster",
+            })
+        })
     }
 
     pub(crate) fn cluster(&self) -> Result<&Cluster, ApiError> {

@@ -1,6 +1,9 @@
 //! Setting up backups from a node's configuration.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering::Relaxed},
+};
 
 use duractor::{Node, NodeBuilder, config::Config, restore::Restorer};
 use duractor_journal::Env;
@@ -9,7 +12,7 @@ use crate::{
     archive::Backup,
     error::BackupError,
     location::Location,
-    restore::Target,
+    restore::{Target, check::Check},
     site::{Site, SiteError, SiteLink},
     store::{Integrity, overlap},
     tier::TierLocation,
@@ -46,6 +49,8 @@ pub struct BackupSetup {
     /// The location of `site.backup_url`.
     source: Option<Location>,
     witness: Option<Witness>,
+    /// Whether an empty node is waiting to learn whether the location has a backup.
+    is_checking: Arc<AtomicBool>,
 }
 
 impl BackupSetup {
@@ -67,6 +72,7 @@ impl BackupSetup {
         let witness = (!url.is_empty()).then(|| Witness::open(url, &Env::production()));
         Ok(Self {
             witness: witness.transpose()?,
+            is_checking: Arc::default(),
             config: config.clone(),
             location: open(&config.backup.url)?,
             source: open(&config.site.backup_url)?,
@@ -91,7 +97,7 @@ impl BackupSetup {
     /// Returns the restorer that `backup.restore_if_empty` asks for, to pass to
     /// [`Cluster::start_or_restore`](duractor::cluster::Cluster::start_or_restore). Without that
     /// setting, it [refuses to begin without data](Location::refuse_if_empty), unless there are
-    /// other sites.
+    /// other sites or `backup.check_if_empty` is off.
     ///
     /// # Errors
     ///
@@ -100,8 +106,8 @@ impl BackupSetup {
         let settings = &self.config.backup;
         let site = &self.config.site;
         // An empty site follows its primary, if there is one.
-        let is_needed =
-            settings.restore_if_empty || site.follow.is_empty() && site.peers.is_empty();
+        let checks = settings.check_if_empty && site.follow.is_empty() && site.peers.is_empty();
+        let is_needed = settings.restore_if_empty || checks;
         let Some(mut location) = self.location.clone().filter(|_| is_needed) else {
             return Ok(None);
         };
@@ -109,11 +115,18 @@ impl BackupSetup {
             BackupError::Encryption { object: location.name().to_owned(), source }
         })?;
         if !settings.restore_if_empty {
-            return Ok(Some(location.refuse_if_empty()));
+            return Ok(Some(Arc::new(Check { location, is_waiting: self.is_checking.clone() })));
         }
         let restore = location.restore(Target::Latest).paused(settings.restore_paused);
         let restore = restore.segment_bytes(self.config.log_config().segment_bytes);
         Ok(Some(Arc::new(restore)))
+    }
+
+    /// Returns whether the node has no data, and its start waits for the store to confirm that there
+    /// is no backup.
+    #[must_use]
+    pub fn is_checking(&self) -> bool {
+        self.is_checking.load(Relaxed)
     }
 
     /// Starts backing up a node and connects its tiered history, both encrypted with the node's keys

@@ -63,7 +63,7 @@ pub mod fuzzing {
     };
 }
 
-pub use archive::{Backup, BackupStatus, FullProgress};
+pub use archive::{Backup, BackupStatus, FullProgress, confirm_move};
 pub use catalog::{Catalog, FullBackup, RestoreRange};
 pub use configured::BackupSetup;
 pub use copy::Copied;

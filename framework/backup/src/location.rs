@@ -353,6 +353,10 @@ impl Location {
     }
 
     pub(crate) async fn latest(&self) -> Result<Latest, BackupError> {
+        self.viewed(Redundant::undisturbed).as_ref().unwrap_or(self).find_latest().await
+    }
+
+    async fn find_latest(&self) -> Result<Latest, BackupError> {
         let (head, mut loss) = match self.read_json::<Head>(names::HEAD).await {
             Ok(head) => (head, None),
             Err(error) if error.is_loss() => (Head::default(), Some(error)),

@@ -35,5 +35,7 @@ duractor_journal::planted_bugs! {
         MirrorsNeedBoth,
         /// A copy of a stopped node continues its original's backups.
         CopyContinuesBackups,
+        /// A node shuts down without archiving its last writes.
+        StopSkipsArchive,
     }
 }

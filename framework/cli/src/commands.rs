@@ -270,6 +270,11 @@ enum ApiCommand {
         #[command(subcommand)]
         command: Option<ScrubCommand>,
     },
+    /// Confirm that the data directories were moved, and that the old ones will not run again
+    ///
+    /// The backups then continue, and tiered history frees the objects that it kept for the old
+    /// directories. Never run this on a test copy.
+    ConfirmMove(Confirmed),
     /// Remove unowned objects from tiered history
     #[command(subcommand)]
     Tier(TierCommand),
@@ -439,6 +444,7 @@ impl ApiCommand {
             Self::Rebalance(command) => remote.rebalance(command).await,
             Self::Replication { factor, flags } => remote.replication(factor, flags).await,
             Self::Scrub { command } => remote.scrub(command).await,
+            Self::ConfirmMove(flags) => remote.confirm_move(flags).await,
             Self::Tier(command) => remote.tier(command).await,
             Self::LogLevel { filter, node, why } => remote.log_level(filter, node, why).await,
             Self::Entities { command } => remote.entities(command).await,

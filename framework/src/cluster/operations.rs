@@ -1,11 +1,14 @@
 //! Operator actions on a running cluster: draining nodes, moving shards, and dry runs.
 
 use std::{
+    collections::BTreeSet,
     sync::{Weak, atomic::Ordering},
     time::Duration,
 };
 
-use duractor_journal::{NodeId, ShardId, Transport, transport::ProtocolVersion, wait::Boxed};
+use duractor_journal::{
+    Member, NodeId, ShardId, Transport, transport::ProtocolVersion, wait::Boxed,
+};
 use tokio::time::Instant;
 
 use super::{
@@ -17,11 +20,12 @@ use super::{
     },
     planner::{
         dry_run::{RebalancePlan, WhatIf},
+        redundancy::spare,
         safety_checks::DrainStatus,
     },
     protocol::wire::{Operation, Reply, Request},
 };
-use crate::cluster::model::load::Load;
+use crate::{cluster::model::load::Load, support::locks::lock};
 
 /// The polling interval while waiting for progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -135,6 +139,21 @@ impl Cluster {
         if !within.is_zero() {
             self.step_down(within).await;
         }
+    }
+
+    /// Returns whether this node's shards keep a quorum of members that are not stopping too.
+    pub(crate) fn can_go_on(&self) -> bool {
+        let shared = &self.shared;
+        let stays = |it: Member| it != shared.me && shared.reaches(it) && !shared.is_stopping(it);
+        let state = shared.state();
+        let is_protected = lock(&shared.witness.status).is_some_and(|it| it.protected);
+        let keeps_quorum = |voters: &BTreeSet<Member>| {
+            let staying = voters.iter().filter(|it| stays(**it)).count();
+            voters.is_empty() || spare(&state, voters.len(), staying + 1, is_protected) > 0
+        };
+        state.present().into_keys().any(stays)
+            && (state.has_shared_storage()
+                || shared.all_groups().iter().all(|group| keeps_quorum(&group.voters)))
     }
 }
 

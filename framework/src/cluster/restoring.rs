@@ -58,7 +58,7 @@ pub trait Restorer: Send + Sync + 'static {
 
 /// Keeps a node from beginning without data while its cluster has a backup.
 pub trait BackupCheck: Send + Sync + 'static {
-    /// Returns whether a backup is known to exist.
+    /// Returns whether a backup exists. The node's start waits for the answer.
     fn finds_backup(&self, env: Env) -> BoxFuture<'static, bool>;
 }
 
@@ -75,6 +75,10 @@ impl IfEmpty {
             None => Self { restorer: Some(restorer), ..self },
             check => Self { check, ..self },
         }
+    }
+
+    fn is_set(&self) -> bool {
+        self.restorer.is_some() || self.check.is_some()
     }
 }
 
@@ -153,6 +157,7 @@ impl ClusterComponents {
         let identity = self.join_or_found().await?;
         // The census has shown that all founders are empty, and they wait for this node.
         if identity.stage == Stage::Founding
+            && if_empty.is_set()
             && restore_if_empty(dir, &self.env, if_empty).await?.is_some()
         {
             return self.form_restored().await;

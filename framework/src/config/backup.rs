@@ -25,9 +25,12 @@ section_with_defaults! {
         pub read_back_interval_ms: u64 = 3_600_000,
         /// How many objects such a pass reads each minute. 0 means unlimited.
         pub read_back_per_min: u64 = 15,
-        /// Whether a copied or moved data directory needs a take-over to continue the backups. Turn
-        /// this off on a file system that changes its inode numbers with each mount.
+        /// Whether a copied data directory needs an operator's confirmation to continue the backups.
+        /// Turn this off on a file system that changes its inode numbers with each mount.
         pub detect_copies: bool = true,
+        /// Whether a node begins without data only once the location has confirmed that it has no
+        /// backup.
+        pub check_if_empty: bool = true,
     }
 }
 

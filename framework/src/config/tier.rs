@@ -17,7 +17,7 @@ section_with_defaults! {
         pub cache_bytes: u64 = TierConfig::default().cache_bytes,
         /// How long replaced objects are kept for an old snapshot of the volume.
         pub keep_ms: u64 = TierConfig::default().keep_ms,
-        /// Whether a directory counts as a copy unless its volume is known to be the same.
+        /// Whether a volume that is, or may be, a clone keeps its original's objects.
         pub detect_clones: bool = TierConfig::default().detect_clones,
     }
 }

@@ -38,6 +38,7 @@ use crate::{
     runtime::{
         command_counters::CommandStats,
         entity_ref::{EntityRef, find_kind},
+        error::NodeError,
         metrics::{
             Metrics,
             series::{Series, Traffic},
@@ -343,19 +344,33 @@ impl Node {
     ///    are due, stops the entities, and closes the journal and the snapshot store. Commands that
     ///    do not finish within the rest of `shutdown_timeout` are rejected.
     ///
+    /// A node with backups whose cluster cannot go on without it, such as a standalone one, archives
+    /// all of its writes before it closes the journal. If it cannot do so within the rest of
+    /// `shutdown_timeout`, it logs an error, which [`try_shutdown`](Self::try_shutdown) returns.
+    ///
     /// If the future is dropped, the node stays partly shut down until this method is called again,
     /// so await it in its own task or at the end of `main`. Singletons, schedules and leader
     /// handlers must not await it, because it waits for them.
     pub async fn shutdown(&self) {
+        let _ = self.shutdown_boxed().await;
+    }
+
+    /// Like [`shutdown`](Self::shutdown), and returns whether the backups have all of the node's
+    /// writes. Use it to set the exit status of a node whose disk does not outlast it.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`NodeError::NotArchived`] if they may not. The node has shut down all the same.
+    pub async fn try_shutdown(&self) -> Result<(), NodeError> {
         self.shutdown_boxed().await
     }
 
     #[inline(never)]
-    fn shutdown_boxed(&self) -> Boxed<'_, ()> {
+    fn shutdown_boxed(&self) -> Boxed<'_, Result<(), NodeError>> {
         Boxed::new(self.shutdown_inner())
     }
 
-    async fn shutdown_inner(&self) {
+    async fn shutdown_inner(&self) -> Result<(), NodeError> {
         self.lifecycle.begin_stop();
         let (began, half) = (Instant::now(), self.shutdown_timeout / 2);
         if self.shared.check_open().is_ok() {
@@ -405,6 +420,8 @@ impl Node {
         // This stops the remaining entities, which reply to their callers as they stop.
         let _ = self.root.stop_and_wait(None, None).await;
         self.forget_all();
+        let finish = || self.finish_services(self.shutdown_timeout.saturating_sub(began.elapsed()));
+        let finished = self.lifecycle.finished.get_or_init(finish).await.clone();
         self.shared.release_shards();
         if let Some(router) = router {
             router.leave().await;
@@ -417,6 +434,18 @@ impl Node {
         }
         tracing::info!(stats = ?self.command_stats(), "the node is shut down");
         self.lifecycle.finish_stop();
+        finished
+    }
+
+    async fn finish_services(&self, limit: Duration) -> Result<(), NodeError> {
+        if self.shared.was_killed() || self.cluster.as_ref().is_some_and(Cluster::can_go_on) {
+            return Ok(());
+        }
+        for service in &self.services.0 {
+            let finished = service.finish(&self.shared, limit).await;
+            finished.inspect_err(|error| tracing::error!(%error, "the shutdown is incomplete"))?;
+        }
+        Ok(())
     }
 
     /// Asks all singletons to finish within a time limit. None starts until the returned guards are

@@ -30,6 +30,8 @@ pub(super) struct Lifecycle {
     /// When [`Node::readiness`] first succeeded.
     first_ready: OnceLock<Instant>,
     stopping: OnceLock<()>,
+    /// The outcome of the services' last step, which all concurrent shutdowns wait for.
+    pub(super) finished: tokio::sync::OnceCell<Result<(), crate::runtime::error::NodeError>>,
     stopped: OnceLock<()>,
     changed: Notify,
 }

@@ -13,6 +13,13 @@ pub trait BackupHooks: Send + Sync + 'static {
     /// Archives the latest writes, within a time limit.
     fn before_shutdown(self: Arc<Self>) -> BoxFuture<'static, ()>;
 
+    /// Archives every write that the node has, once it accepts no more commands and its cluster
+    /// cannot go on without it. Returns the reason if that fails or takes longer than `limit`.
+    fn finish(self: Arc<Self>, limit: Duration) -> BoxFuture<'static, Result<(), String>> {
+        let _ = limit;
+        Box::pin(async { Ok(()) })
+    }
+
     /// Succeeds once no backup in the location restores these entities, and otherwise returns the
     /// reason. A site that does not archive applies the erasures itself. Call it on the owner of
     /// shard 0, and repeat it until it succeeds.

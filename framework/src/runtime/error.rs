@@ -13,8 +13,8 @@ use crate::{
     },
 };
 
-/// The reason why a node failed to start. [`NodeError::commit_status`] reports whether anything may
-/// have been written.
+/// The reason why a node failed to start, or to shut down completely. [`NodeError::commit_status`]
+/// reports whether a start may have written anything.
 #[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum NodeError {
@@ -192,6 +192,17 @@ pub enum NodeError {
         to: String,
         /// The number to pass to [`accept_shape`](crate::NodeBuilder::accept_shape).
         fingerprint: u64,
+    },
+    /// The node has shut down, but its backups may lack its latest writes. Only
+    /// [`Node::try_shutdown`](crate::Node::try_shutdown) returns this.
+    #[error(
+        "the node has shut down, but the backups may lack its latest writes, so keep its data: \
+         {reason}"
+    )]
+    #[non_exhaustive]
+    NotArchived {
+        /// Why the writes could not be archived.
+        reason: String,
     },
 }
 

@@ -569,6 +569,10 @@ impl NodeContext {
         self.close();
     }
 
+    pub(crate) fn was_killed(&self) -> bool {
+        self.status.killed.get().is_some()
+    }
+
     /// Waits until the node is killed.
     pub(crate) async fn killed(&self) {
         until(&self.closed, || self.status.killed.get().copied()).await;

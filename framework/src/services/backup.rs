@@ -13,6 +13,7 @@ use crate::{
     config::{Config, ignored::backup_settings},
     runtime::{
         backup_hooks::{BackupHooks, sessions_entity},
+        error::NodeError,
         metrics::{collect::Collected, names, series::Value},
         node_context::NodeContext,
         service::{Declarations, Service, Services, Starting, Startup},
@@ -78,6 +79,13 @@ impl Service for BackupService {
             Some(archiver) => archiver.before_shutdown(),
             None => Box::pin(async {}),
         }
+    }
+
+    fn finish<'a>(&'a self, shared: &'a NodeContext, limit: Duration) -> Starting<'a> {
+        Box::pin(async move {
+            let Some(archiver) = archiver(shared) else { return Ok(()) };
+            archiver.finish(limit).await.map_err(|reason| NodeError::NotArchived { reason })
+        })
     }
 }
 

@@ -14,12 +14,14 @@
 #[cfg(any(test, feature = "contract"))]
 #[doc(hidden)]
 pub mod crash;
+mod place;
 mod read_only;
 mod std_disk;
 mod volume;
 
 use std::{io, path::Path, sync::Arc};
 
+pub use place::Place;
 pub use read_only::ReadOnlyDisk;
 pub use std_disk::StdDisk;
 
@@ -72,8 +74,7 @@ pub trait Disk: Send + Sync + 'static {
     }
 
     /// Returns a number that differs between a directory and a copy of it, and that stays the same
-    /// across restarts. Tiered history uses it to keep a copy from removing its original's objects.
-    /// Defaults to a constant.
+    /// across restarts. Defaults to a constant.
     fn identity(&self, dir: &Path) -> io::Result<u64> {
         let _ = dir;
         Ok(0)
@@ -92,6 +93,13 @@ pub trait Disk: Send + Sync + 'static {
     fn lasting_volume(&self, dir: &Path) -> Option<u64> {
         let _ = dir;
         None
+    }
+
+    /// Returns the facts that tell a directory from a copy of it. The default derives them from the
+    /// three methods above. A disk that wraps [`StdDisk`] should forward this method, because a
+    /// renamed directory otherwise counts as a copy.
+    fn place(&self, dir: &Path) -> io::Result<Place> {
+        Place::of(self, dir)
     }
 }
 

@@ -9,7 +9,7 @@ use std::{
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Disk, DiskFile, DiskLock};
+use super::{Disk, DiskFile, DiskLock, Place};
 
 /// The operating system's file system. It creates directories and files that only their owner can
 /// access, because they hold all entity data.
@@ -94,6 +94,16 @@ impl Disk for StdDisk {
         super::volume::lasting(dir)
     }
 
+    fn place(&self, dir: &Path) -> io::Result<Place> {
+        Ok(Place {
+            path: fs::canonicalize(dir)?.to_string_lossy().into_owned(),
+            inode: fs::metadata(dir)?.ino(),
+            born: birth_time(dir),
+            disks: super::volume::disks(dir),
+            attachment: super::volume::attachment(dir).ok(),
+        })
+    }
+
     fn allow_open_files(&self) {
         use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
         /// A lower limit triggers a warning. A 1 TB log has about this many files.
@@ -110,6 +120,21 @@ impl Disk for StdDisk {
             tracing::warn!(files, "open file limit is low; a large log needs many open files");
         }
     }
+}
+
+/// Returns a directory's birth time in nanoseconds. The standard library has none with musl.
+#[cfg(target_os = "linux")]
+fn birth_time(dir: &Path) -> Option<u64> {
+    use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+    let found = statx(CWD, dir, AtFlags::empty(), StatxFlags::BTIME).ok()?;
+    let born = (found.stx_mask & StatxFlags::BTIME.bits() != 0).then_some(found.stx_btime)?;
+    u64::try_from(born.tv_sec).ok()?.checked_mul(1_000_000_000)?.checked_add(born.tv_nsec.into())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn birth_time(dir: &Path) -> Option<u64> {
+    let born = fs::metadata(dir).ok()?.created().ok()?;
+    born.duration_since(UNIX_EPOCH).ok()?.as_nanos().try_into().ok()
 }
 
 /// Returns the sorted names of the wanted entries of a directory.

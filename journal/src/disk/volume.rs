@@ -17,22 +17,34 @@ use xxhash_rust::xxh3::xxh3_64;
 /// disk's slot or name.
 const UNIQUE: [&str; 4] = ["naa.", "eui.", "uuid.", "nvme.1d0f-"];
 
+/// The prefix of the ids that the iSCSI target tgt derives from a target's number. All volumes of
+/// Longhorn have such ids.
+const TGT: &str = "naa.60000000000000000e";
+
 pub(super) fn of(dir: &Path) -> io::Result<u64> {
+    lasting(dir).map_or_else(|| attachment(dir), Ok)
+}
+
+/// Returns a number that changes when the machine reboots, or the volume is attached again.
+pub(super) fn attachment(dir: &Path) -> io::Result<u64> {
     let (number, device) = device(dir)?;
-    let name = match world_wide_id(&device) {
-        Some(id) => id,
-        None => {
-            let boot = read(Path::new("/proc/sys/kernel/random"), "boot_id");
-            let boot = boot.unwrap_or_else(|| std::process::id().to_string());
-            let attachment = ["diskseq", "../diskseq"].iter().find_map(|it| read(&device, it));
-            format!("{boot} {number} {} {}", statvfs(dir)?.f_fsid, attachment.unwrap_or_default())
-        }
-    };
+    let boot = read(Path::new("/proc/sys/kernel/random"), "boot_id");
+    let boot = boot.unwrap_or_else(|| std::process::id().to_string());
+    let sequence = ["diskseq", "../diskseq"].iter().find_map(|it| read(&device, it));
+    let name = format!("{boot} {number} {} {}", statvfs(dir)?.f_fsid, sequence.unwrap_or_default());
     Ok(xxh3_64(name.as_bytes()))
 }
 
+/// Returns one number for all disks of the volume.
 pub(super) fn lasting(dir: &Path) -> Option<u64> {
-    Some(xxh3_64(world_wide_id(&device(dir).ok()?.1)?.as_bytes()))
+    let ids = world_wide_ids(&device(dir).ok()?.1, |ids| vec![ids.join(" ")])?;
+    Some(xxh3_64(ids.concat().as_bytes()))
+}
+
+/// Returns a number for each disk of the volume.
+pub(super) fn disks(dir: &Path) -> Vec<u64> {
+    let ids = device(dir).ok().and_then(|(_, device)| world_wide_ids(&device, |ids| ids));
+    ids.into_iter().flatten().map(|id| xxh3_64(id.as_bytes())).collect()
 }
 
 /// Returns the number of a directory's device, and its path in sysfs.
@@ -45,21 +57,26 @@ fn read(dir: &Path, name: &str) -> Option<String> {
     Some(fs::read_to_string(dir.join(name)).ok()?.trim().to_owned())
 }
 
-/// Returns a lasting name for a device in sysfs, if all of its disks have a unique id.
-fn world_wide_id(device: &Path) -> Option<String> {
+/// Returns lasting names for a device in sysfs, if all of its disks have a unique id. `merge`
+/// combines the names of a device's disks.
+fn world_wide_ids(device: &Path, merge: fn(Vec<String>) -> Vec<String>) -> Option<Vec<String>> {
+    let append = |ids: Vec<String>, suffix: &str| ids.into_iter().map(|it| it + suffix).collect();
     if let Some(partition) = read(device, "partition") {
-        return Some(format!("{} {partition}", world_wide_id(&device.join(".."))?));
+        return Some(append(world_wide_ids(&device.join(".."), merge)?, &format!(" {partition}")));
     }
     if let Some(id) = ["wwid", "device/wwid"].iter().find_map(|it| read(device, it)) {
         let is_unique = |kind| id.strip_prefix(kind).is_some_and(|it| !is_blank(it));
-        return UNIQUE.into_iter().any(is_unique).then_some(id);
+        let is_tgt = id.starts_with(TGT) || read(device, "device/vendor").as_deref() == Some("IET");
+        return (UNIQUE.into_iter().any(is_unique) && !is_tgt).then(|| vec![id]);
     }
-    let disks = fs::read_dir(device.join("slaves")).ok()?;
-    let mut ids: Vec<_> = disks.map(|it| world_wide_id(&it.ok()?.path())).collect::<Option<_>>()?;
+    let mut ids = Vec::new();
+    for disk in fs::read_dir(device.join("slaves")).ok()? {
+        ids.extend(world_wide_ids(&disk.ok()?.path(), merge)?);
+    }
     ids.sort();
     ids.dedup();
     // A logical volume shares its disks with its snapshots.
-    (!ids.is_empty()).then(|| ids.join(" ") + &read(device, "dm/uuid").unwrap_or_default())
+    (!ids.is_empty()).then(|| append(merge(ids), &read(device, "dm/uuid").unwrap_or_default()))
 }
 
 fn is_blank(id: &str) -> bool {
@@ -79,16 +96,21 @@ mod tests {
                 fs::create_dir_all(path.parent().unwrap()).unwrap();
                 fs::write(path, format!("{text}\n")).unwrap();
             }
-            world_wide_id(&sys.path().join(device))
+            let device = sys.path().join(device);
+            let whole = world_wide_ids(&device, |ids| vec![ids.join(" ")])?.concat();
+            Some(format!("{whole}; {}", world_wide_ids(&device, |ids| ids)?.join(", ")))
         };
-        assert_eq!(id("", &[("wwid", "eui.0a")]).unwrap(), "eui.0a");
+        assert_eq!(id("", &[("wwid", "eui.0a")]).unwrap(), "eui.0a; eui.0a");
         let partition = [("device/wwid", "naa.5b"), ("sda2/partition", "2")];
-        assert_eq!(id("sda2", &partition).unwrap(), "naa.5b 2");
+        assert_eq!(id("sda2", &partition).unwrap(), "naa.5b 2; naa.5b 2");
         let logical = [("slaves/a/wwid", "eui.0a"), ("dm/uuid", "LVM-1"), ("slaves/b/size", "8")];
-        assert_eq!(id("", &logical[..2]).unwrap(), "eui.0aLVM-1");
         assert_eq!(id("", &logical), None);
-        for shared in ["t10.ATA QEMU HARDDISK QM00001", "uuid.00000000-0000"] {
+        let grown = [logical[0], logical[1], ("slaves/b/wwid", "eui.0b")];
+        assert_eq!(id("", &grown).unwrap(), "eui.0a eui.0bLVM-1; eui.0aLVM-1, eui.0bLVM-1");
+        let longhorn = "naa.60000000000000000e00000000010001";
+        for shared in ["t10.ATA QEMU HARDDISK QM00001", "uuid.00000000-0000", longhorn] {
             assert_eq!(id("", &[("wwid", shared)]), None);
         }
+        assert_eq!(id("", &[("device/wwid", "naa.5b"), ("device/vendor", "IET     ")]), None);
     }
 }

@@ -187,6 +187,10 @@ impl NodeLog {
         Some(self.tier.as_ref().filter(|tier| tier.is_in_use())?)
     }
 
+    pub(crate) fn directory(&self) -> Arc<dyn crate::origin::Directory> {
+        self.shared.claims.origin.clone()
+    }
+
     /// Returns the scrub's handle to the files.
     pub(crate) fn file_scrub(&self) -> FileScrub {
         FileScrub::new(self.shared.clone(), self.queue.clone())

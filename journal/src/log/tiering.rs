@@ -16,10 +16,12 @@ use super::{
 };
 use crate::{
     error::JournalError,
-    tier::{RENEWAL, Tier, TierStatus, TierStore},
+    origin::{Directory, Origin},
+    tier::{CLEAN_UP, Tier, TierStatus, TierStore},
     wait::until,
 };
 
+/// How often the worker looks for work. It makes requests only if there is some.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// The longest pause between two sweeps while there is something to remove.
 const MAX_PAUSE: Duration = Duration::from_secs(600);
@@ -62,19 +64,21 @@ impl LogTier {
             if claims.probe(tiered_bytes(shared).is_some()).is_ok() {
                 shared.work.notify_one();
                 // A purge may have left objects too.
-                is_dirty |= claims.take_released() || !matches!(*self.swept(), Ok(Swept::All));
+                // Doubted objects are released with their claims.
+                let is_done = |it: &Swept| matches!(it, Swept::All | Swept::Doubted(_));
+                is_dirty |= claims.take_released() || !self.swept().as_ref().is_ok_and(is_done);
                 let began = Instant::now();
                 match claims.sweeps_from() {
                     None => *self.swept() = claims.remove_old_claims().map(|_| Swept::All),
                     Some(from) if is_dirty && began >= pause_until.max(from) => {
                         let swept = self.sweep(true).ok();
-                        is_dirty = swept != Some(Swept::All);
+                        is_dirty = !swept.as_ref().is_some_and(is_done);
                         // Listing a large store is slow and has a price.
                         if swept != Some(Swept::Postponed) {
                             pause_until = Instant::now() + MAX_PAUSE.min(100 * began.elapsed());
                         }
                     }
-                    Some(_) if listed.elapsed() >= RENEWAL => {
+                    Some(_) if listed.elapsed() >= CLEAN_UP => {
                         listed = began;
                         // After a failure, the next listing finds the same claims.
                         let _ = claims.remove_old_claims();
@@ -108,7 +112,8 @@ impl LogTier {
         };
         let swept = shared.claims.sweep(with_readers, removed);
         // A file that is being replaced only postpones the sweep.
-        if matches!(swept, Ok(Swept::All | Swept::Held(_)) | Err(JournalError::Tier { .. })) {
+        let is_complete = swept.as_ref().is_ok_and(|it| *it != Swept::Postponed);
+        if is_complete || matches!(swept, Err(JournalError::Tier { .. })) {
             self.swept().clone_from(&swept);
         }
         swept
@@ -137,6 +142,12 @@ impl LogTier {
         if swept == Swept::All && !planted!(UnownedIgnored) {
             shared.purge.idle(store.survey()).await.map_err(unavailable)?;
         }
+        if let Swept::Doubted(count) = swept {
+            return Err(unavailable(format_args!(
+                "{count} objects are kept for seven days after a reboot or a new mount, because a \
+                 disk without a world-wide id may be a clone; they are then removed"
+            )));
+        }
         self.leftovers(Some(swept)).map_or(Ok(()), |it| Err(unavailable(it)))
     }
 
@@ -144,11 +155,17 @@ impl LogTier {
     fn leftovers(&self, swept: Option<Swept>) -> Option<String> {
         let claims = &self.0.shared.claims;
         let unowned = claims.link.store.get()?.unowned();
+        let is_copy = claims.origin.origin().is_some_and(|it| it.0 == Origin::Copy);
         let what = match swept {
             Some(Swept::Held(count)) => format!(
                 "{count} objects that this node no longer needs are kept, because another data \
-                 directory may need them; this happens after a copy, a move, an upgrade, the \
-                 removal of tier.url, or a reboot or a new mount of a disk without a world-wide id"
+                 directory may need them; this happens after a copy, an upgrade or the removal of \
+                 tier.url{}",
+                if is_copy {
+                    "; if this directory was moved, run `duractor confirm-move`"
+                } else {
+                    ""
+                }
             ),
             _ if unowned.is_empty() || planted!(UnownedIgnored) => return None,
             _ => format!(

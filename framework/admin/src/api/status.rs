@@ -115,6 +115,34 @@ pub struct NodeStatus {
     /// The commit of Duractor, or null if it is unknown.
     #[serde(default)]
     pub commit: Option<String>,
+    /// Whether the data directory is a copy, or null if the node has neither backups nor tiered
+    /// history, or did not say.
+    #[serde(default)]
+    pub directory: Option<DirectoryState>,
+}
+
+/// How a data directory relates to the one in which its node ran before.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum DirectoryState {
+    /// The data has stayed where it was, or its move was confirmed.
+    Original,
+    /// The disk has no world-wide id and was mounted again, so it may be a clone. This needs no
+    /// action.
+    Remounted,
+    /// The directory was copied, or its volume was cloned.
+    Copy,
+}
+
+/// A node that has recorded that its data directory was moved.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct ConfirmedMove {
+    /// The node number.
+    pub node: u32,
+    /// The directory's state before.
+    pub was: Option<DirectoryState>,
 }
 
 /// How much space a node's disk has left.

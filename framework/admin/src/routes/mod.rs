@@ -4,6 +4,7 @@ mod audit;
 mod backup;
 mod change;
 mod diagnostics;
+mod directory;
 mod encryption;
 mod entities;
 mod events;
@@ -49,6 +50,7 @@ pub(crate) fn register(registry: &mut Registry) {
     split::register(registry);
     status::register(registry);
     tier::register(registry);
+    directory::register(registry);
 }
 
 /// Returns the node number of a member that is written like `2.1`.

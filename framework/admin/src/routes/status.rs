@@ -11,6 +11,7 @@ use duractor_journal::{GroupStatus, ReplicaStats, Role};
 use futures_util::future::join;
 
 use super::{
+    directory::directory_state,
     entities::quarantine_problem,
     lineage::lineage_status,
     node_of,
@@ -19,8 +20,8 @@ use super::{
 };
 use crate::{
     api::{
-        ClusterChange, DiskState, DrainKind, Health, History, MoveStatus, NodeStatus, Phase,
-        RebalanceStatus, ReplicaStatus, ShardStatus, Status, WitnessStatus,
+        ClusterChange, DirectoryState, DiskState, DrainKind, Health, History, MoveStatus,
+        NodeStatus, Phase, RebalanceStatus, ReplicaStatus, ShardStatus, Status, WitnessStatus,
     },
     build_info::{COMMIT, VERSION},
     routes::prelude::*,
@@ -122,6 +123,8 @@ struct View {
     duractor: Option<String>,
     #[serde(default)]
     commit: Option<String>,
+    #[serde(default)]
+    directory: Option<DirectoryState>,
 }
 
 impl Answer for GetView {
@@ -189,6 +192,7 @@ impl Answer for GetView {
             pending_erasures: node.local_pending_erasures(),
             duractor: Some(VERSION.to_owned()),
             commit: COMMIT.map(str::to_owned),
+            directory: directory_state(&node),
         }
     }
 }
@@ -270,6 +274,7 @@ pub(crate) async fn collect(context: &Shared) -> Result<Status, ApiError> {
         status.disk = view.and_then(|view| view.disk);
         status.duractor = view.map(|view| view.duractor.as_deref().unwrap_or("0.1.0").to_owned());
         status.commit = view.and_then(|view| view.commit.clone());
+        status.directory = view.and_then(|view| view.directory);
         status.leads = shards.iter().filter(|it| it.leader == Some(node)).count() as u32;
         status.replicas = shards.iter().filter(votes).count() as u32;
     }
@@ -356,6 +361,7 @@ fn member_status(member: &cluster::status::MemberStatus) -> NodeStatus {
         disk: None,
         duractor: None,
         commit: None,
+        directory: None,
     }
 }
 
@@ -378,6 +384,7 @@ fn standalone_status(context: &Shared) -> NodeStatus {
         disk: None,
         duractor: None,
         commit: None,
+        directory: None,
     }
 }
 

@@ -115,9 +115,10 @@ fn last_written(head: &Head, newest: &Manifest) -> Timestamp {
     head.written.max(newest.time())
 }
 
-/// Returns whether the location's writer seems to have stopped.
+/// Returns whether the location's writer has stopped, or seems to have.
 pub(super) fn is_silent(head: &Head, newest: &Manifest, now: Timestamp) -> bool {
-    now.since(last_written(head, newest)) >= head.interval() + OVERDUE
+    let has_ended = head.has_ended && head.manifest == newest.number;
+    has_ended || now.since(last_written(head, newest)) >= head.interval() + OVERDUE
 }
 
 pub(super) fn diverged(written: Timestamp) -> BackupError {

@@ -39,7 +39,9 @@ pub(super) struct Context {
 pub(super) struct State {
     /// Whether this node runs the archiver.
     pub(super) leads: bool,
-    /// Whether it has written a manifest, and no other writer has since.
+    /// Whether this node has stopped accepting commands, and so will not be the leader again.
+    pub(super) has_resigned: bool,
+    /// Whether this node has written a manifest, and no other writer has since.
     pub(super) writes: bool,
     /// Whether this node has ever seen its cluster write to the location.
     pub(super) is_backed_up: bool,

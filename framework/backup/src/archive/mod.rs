@@ -8,44 +8,35 @@ mod copy;
 mod erase;
 mod full;
 mod health;
+mod leader;
 mod origin;
 mod scrub;
 mod session;
 mod status;
+mod stop;
 mod sweep;
 
-use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use duractor::{
-    BackupHooks, BackupReadings, Node, cluster::NodeQuery, config::BackupSection, erasure::Erasure,
-    site::SiteRole,
+    BackupHooks, BackupReadings, Node, config::BackupSection, erasure::Erasure, site::SiteRole,
 };
-use duractor_journal::{EntityId, ShardId, Timestamp, wait::spawn};
+use duractor_journal::{EntityId, Timestamp, origin::Origin, wait::spawn};
 use futures_util::future::BoxFuture;
-use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
 pub use self::status::{BackupStatus, FullProgress};
 use self::{
-    chain::Chain,
-    claim::{Claim, HEARTBEAT, Identity},
+    claim::HEARTBEAT,
     context::Context,
-    session::Session,
-    status::{Activity, Problems},
+    leader::{LEADER_TIMEOUT, POLL_INTERVAL, Request, lead_when_elected},
 };
-use crate::{
-    capture::calls::{Call, Calls},
-    catalog::{Catalog, FullBackup},
-    error::BackupError,
-    format::manifest::Head,
-    location::{Latest, Location},
-};
+use crate::{capture::calls::Calls, catalog::FullBackup, error::BackupError, location::Location};
 
-/// How often a node checks whether it has become the leader, or a backup is complete.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How long a request waits for a leader.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a leader's shutdown waits for its last writes to be archived.
+/// How often a node records where its directory is. A volume's disks can be replaced one by one.
+const TRACK_INTERVAL: Duration = Duration::from_secs(60);
+/// How long a leader that shuts down archives its writes before it hands over. The last nodes of a
+/// cluster have at least this long again afterwards.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long [`Backup::create`] waits for a problem to end.
 const PROBLEM_TIMEOUT: Duration = Duration::from_secs(20);
@@ -235,7 +226,33 @@ impl Backup {
         while !origin::record(context).await {
             sleep(HEARTBEAT).await;
         }
-        pending().await
+        let directory = context.node.journal().directory();
+        loop {
+            sleep(TRACK_INTERVAL).await;
+            let directory = directory.clone();
+            context.node.env().offload(move || directory.map(|it| it.track())).await;
+        }
+    }
+}
+
+/// Declares that a node's data directory was moved, and that the old one will not run again. Its
+/// `backup` may then continue the old one's, and its tiered history frees the objects that it kept
+/// for the old one. Call it on every node that was moved.
+///
+/// **On a copy whose original is only stopped, this lets erasures reach the original's backups and
+/// tiered events.**
+///
+/// # Errors
+///
+/// Fails if the directory cannot be written.
+pub async fn confirm_move(node: &Node, backup: Option<&Backup>) -> Result<(), BackupError> {
+    let Some(directory) = node.journal().directory() else { return Ok(()) };
+    let confirmed = node.env().offload(move || directory.confirm(Origin::Copy)).await;
+    let failed = |cause| BackupError::unavailable(format!("cannot record the move: {cause}"));
+    confirmed.unwrap_or(Err(std::io::ErrorKind::Interrupted.into())).map_err(failed)?;
+    match backup {
+        Some(backup) => origin::adopt(&backup.0).await.map_err(failed),
+        None => Ok(()),
     }
 }
 
@@ -256,7 +273,7 @@ impl BackupHooks for Backup {
         Box::pin(async move {
             let is_working = {
                 let state = self.0.state();
-                state.problems.is_archiving() && self.0.node.leader().is_leader()
+                state.writes && state.problems.is_archiving() && self.0.node.leader().is_leader()
             };
             let flush = async {
                 // A failure leaves the head as it is.
@@ -266,11 +283,16 @@ impl BackupHooks for Backup {
             };
             let flush = async {
                 if is_working && timeout(FLUSH_TIMEOUT, flush).await.is_err() {
-                    tracing::warn!("shutting down before the latest writes are backed up");
+                    tracing::debug!("handing over before the latest writes are backed up");
                 }
             };
             tokio::join!(biased; flush, origin::record_peers(&self.0));
         })
+    }
+
+    fn finish(self: Arc<Self>, limit: Duration) -> BoxFuture<'static, Result<(), String>> {
+        let limit = limit.max(FLUSH_TIMEOUT);
+        Box::pin(async move { stop::finish(&self.0, limit).await.map_err(|it| it.to_string()) })
     }
 
     fn erase(self: Arc<Self>, erasures: Vec<Erasure>) -> BoxFuture<'static, Result<(), String>> {
@@ -278,143 +300,4 @@ impl BackupHooks for Backup {
             async move { erase::follow(&self.0, &erasures).await.map_err(|it| it.to_string()) },
         )
     }
-}
-
-/// A request to the leader.
-#[derive(Clone, Copy, Serialize, Deserialize)]
-enum Request {
-    Status,
-    Cut,
-    Full { since: Option<Timestamp> },
-    TakeOver,
-}
-
-impl NodeQuery for Request {
-    const NAME: &'static str = "duractor.backup.request";
-    type Reply = Result<BackupStatus, String>;
-}
-
-impl Call<BackupStatus> for Request {
-    type Context = Context;
-
-    async fn answer(self, context: Arc<Context>) -> Result<BackupStatus, BackupError> {
-        let mut state = context.state();
-        if !state.leads {
-            return Err(BackupError::unavailable("the node does not run the archiver"));
-        }
-        // A point of this very millisecond may lack a write, and points may be ahead of the clock.
-        let newest = state.status.catalog.newest().unwrap_or_default();
-        let now = Timestamp(context.now().max(newest).0 + 1);
-        match self {
-            Self::Status => {}
-            Self::Cut => state.cut_wanted = true,
-            Self::Full { since } => {
-                state.full_wanted = state.full_wanted.max(Some(since.unwrap_or(now).min(now)));
-            }
-            Self::TakeOver => state.take_over = !state.writes,
-        }
-        context.changed.notify_waiters();
-        let location = context.location.name().to_owned();
-        let problems = context.problems(&state);
-        let active = state.writes;
-        let spare_locations = state.status.spare_locations.filter(|_| active);
-        Ok(BackupStatus {
-            location,
-            now,
-            active,
-            problems,
-            spare_locations,
-            ..state.status.clone()
-        })
-    }
-}
-
-async fn lead_when_elected(context: &Arc<Context>) {
-    let leader = context.node.leader();
-    loop {
-        // The work ends only with the leadership.
-        let _ = leader.run_if_leader(|_| lead(context)).await;
-        context.change(|state| {
-            (state.leads, state.writes, state.take_over) = (false, false, false);
-            state.problems = Problems::default();
-            state.head = None;
-        });
-        sleep(POLL_INTERVAL).await;
-    }
-}
-
-async fn lead(context: &Arc<Context>) {
-    let Some(epoch) = context.node.site_runtime().epoch(ShardId(0)) else { return };
-    context.change(|state| state.leads = true);
-    let identity = context.retry(Activity::Claim, || Identity::begin(&context.node, epoch)).await;
-    let identity = Arc::new(identity);
-    loop {
-        let Err(error) = write_location(context, &identity).await;
-        context
-            .change(|state| (state.writes, state.status.running, state.head) = (false, None, None));
-        let activity = if error.is_loss() { Activity::Damage } else { Activity::Claim };
-        context.note::<()>(activity, Err(error));
-        let told = context.until(|| context.state().take_over.then_some(()));
-        let _ = timeout(Duration::from_secs(1), told).await;
-        sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// Writes to the location for as long as this cluster may.
-async fn write_location(
-    context: &Arc<Context>,
-    identity: &Arc<Identity>,
-) -> Result<Infallible, BackupError> {
-    let mut latest = match context.location.latest().await {
-        Err(loss) if loss.is_loss() => without_catalog(context, loss).await?,
-        latest => latest?,
-    };
-    let take_over = std::mem::take(&mut context.state().take_over);
-    let claim = identity.claim(&latest, context.now(), take_over).await?;
-    if claim != Claim::Fresh && !take_over {
-        origin::check(context).await?;
-    }
-    let had_loss = latest.loss.is_some();
-    if let Some(loss) = latest.loss.take() {
-        context.note::<()>(Activity::Damage, Err(loss));
-    }
-    let catalog = latest.manifest.as_ref().map(Catalog::of).unwrap_or_default();
-    let session = Session::new(context.clone(), identity.clone());
-    let opened = latest.highest;
-    let chain = Chain::open(&session, claim, latest).await?;
-    context.change(|state| state.status.catalog = catalog);
-    let started = async {
-        context.until(|| session.work().last.as_ref().map(drop)).await;
-        // A permission that was not needed must not apply to a later conflict.
-        context.change(|state| {
-            (state.writes, state.is_backed_up, state.take_over) = (true, true, false);
-        });
-        context.state().problems.restart();
-        tracing::info!(location = context.location.name(), "continuous backup is running");
-        if had_loss {
-            context.write_head().await;
-        }
-    };
-    let helpers = async {
-        tokio::join!(biased; started, session.keep_cutting(), session.keep_taking_fulls(), session.keep_sweeping(), session.keep_reading_back(), session.keep_scrubbing());
-        pending().await
-    };
-    tokio::select! {
-        biased;
-        ended = chain.run() => ended,
-        error = session.keep_beating(opened) => Err(error),
-        error = session.keep_watching() => Err(error),
-        never = helpers => never,
-    }
-}
-
-/// Returns a location whose newest manifests are all lost as an empty one. If it has any manifest,
-/// that needs an operator's permission, because nothing shows whose backups it has.
-async fn without_catalog(context: &Context, loss: BackupError) -> Result<Latest, BackupError> {
-    let highest = context.location.newest_after(0).await?.last().copied().unwrap_or(0);
-    if highest > 0 && !context.state().take_over {
-        let reason = format!("{loss}; run `duractor backup take-over` to discard these backups");
-        return Err(BackupError::InUse { reason });
-    }
-    Ok(Latest { manifest: None, head: Head::default(), highest, loss: Some(loss) })
 }

@@ -3,7 +3,8 @@
 //! Such a copy has every receipt, so its log proves nothing. Each node therefore records the identity
 //! of its directory in `log/BACKUP` once it has seen its cluster write to the location. A cluster
 //! is a copy if some node's directory differs from its record, and no node's is unchanged. Moving
-//! one node at a time thus needs no operator.
+//! one node at a time thus needs no operator. The [log decides](duractor_journal::origin) whether its
+//! directory is a copy, and gives it another identity only then.
 
 use std::{io, path::Path, sync::Arc, time::Duration};
 
@@ -11,7 +12,7 @@ use duractor::{
     cluster::NodeQuery,
     data_files::{parse_format, read_file, write_atomically},
 };
-use duractor_journal::disk::Disk;
+use duractor_journal::{disk::Disk, origin::FirstSeen};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
@@ -62,7 +63,7 @@ impl Record {
         if is_clone || self.directory != now.directory || self.is_copy && is_elsewhere {
             return Origin::Copy;
         }
-        // A node that joined a copy has never been copied itself.
+        // A record for another location proves nothing: this may be a new node of a copied cluster.
         if is_elsewhere { Origin::Unknown } else { Origin::Original }
     }
 
@@ -165,13 +166,18 @@ fn expect_no_copy(origin: &Origin) -> Result<()> {
     };
     let reason = format!(
         "{cause} from a copy of the data directory that was backed up there; set backup.url to \
-         another location, or run `duractor backup take-over` if no other cluster will use this one"
+         another location, or run `duractor confirm-move` if the original will not run again"
     );
     Err(BackupError::InUse { reason })
 }
 
 /// Records this node's directory as the one that is backed up. Returns whether that has succeeded.
 pub(super) async fn record(context: &Context) -> bool {
+    adopt(context).await.is_ok()
+}
+
+/// Like [`record`], and returns the cause of a failure.
+pub(super) async fn adopt(context: &Context) -> io::Result<()> {
     let write = |disk: &dyn Disk, dir: &Path, now| {
         let bytes = read_file(disk, &dir.join(FILE))?;
         let before = bytes.and_then(|it| parse_format::<Record>(&it, FORMAT).ok());
@@ -182,7 +188,7 @@ pub(super) async fn record(context: &Context) -> bool {
         write_atomically(disk, dir, FILE, &serde_json::to_string(&next)?)
     };
     let _turn = context.origin.lock().await;
-    in_log(context, write).await.is_ok()
+    in_log(context, write).await.map(drop)
 }
 
 /// Runs a blocking job with the log's directory and its present identity. Returns `None` if the node
@@ -197,12 +203,16 @@ async fn in_log<T: Send + 'static>(
     let env = context.node.env();
     let (disk, dir) = (env.disk.clone(), context.node.data_dir().join("log"));
     let location = xxh3_64(context.location.name().as_bytes());
+    let tracked = context.node.journal().directory();
     let run = move || {
-        let directory = match disk.identity(&dir) {
+        let identity = match disk.identity(&dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             identity => identity?,
         };
-        let volume = disk.lasting_volume(&dir);
+        // The journal may be the application's own, or its disk may be full.
+        let present = || FirstSeen { identity, volume: disk.lasting_volume(&dir) };
+        let FirstSeen { identity: directory, volume } =
+            tracked.and_then(|it| it.track().ok()).unwrap_or_else(present);
         job(&*disk, &dir, Record { format: FORMAT, directory, volume, location, is_copy: false })
             .map(Some)
     };
@@ -236,7 +246,8 @@ mod tests {
         }
     }
 
-    /// It neither needs a take-over, nor outweighs the records of a copy that it has joined.
+    /// A directory that was moved needs no take-over for a new location. But if its node has joined
+    /// a copied cluster, its record must not make that cluster pass as the original.
     #[test]
     fn moved_directory_is_no_evidence_for_another_location() {
         let moved = stored().adopt(Record { directory: 8, ..stored() });

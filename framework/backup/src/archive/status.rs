@@ -37,6 +37,8 @@ pub struct BackupStatus {
     /// When the archiver last finished reading all backups back. `None` if it has not done so since
     /// the nodes started.
     pub read_back: Option<Timestamp>,
+    /// Whether new events reach the location in spite of the problems, or soon will.
+    pub(crate) is_archiving: bool,
 }
 
 /// The progress of a full backup.
@@ -96,6 +98,8 @@ struct Failure {
     since: Instant,
     logged: Option<Instant>,
     message: String,
+    /// Whether the cause is only the wait for the location's previous writer.
+    is_wait: bool,
 }
 
 /// The activities whose last attempt failed.
@@ -104,8 +108,10 @@ pub(super) struct Problems(BTreeMap<Activity, Failure>);
 
 impl Problems {
     pub(super) fn failed(&mut self, activity: Activity, error: &BackupError) {
-        let first = Failure { since: Instant::now(), logged: None, message: String::new() };
+        let (since, is_wait) = (Instant::now(), matches!(error, BackupError::Waiting));
+        let first = Failure { since, logged: None, message: String::new(), is_wait };
         let failure = self.0.entry(activity).or_insert(first);
+        failure.is_wait = is_wait;
         failure.message = format!("{}: {error}", activity.describe());
         let is_lasting = failure.since.elapsed() >= REPORT_AFTER
             || activity.is_finding()
@@ -139,9 +145,10 @@ impl Problems {
         self.0.retain(|activity, _| activity.is_finding());
     }
 
-    /// Returns whether new events reach the location.
+    /// Returns whether new events reach the location, or soon will.
     pub(super) fn is_archiving(&self) -> bool {
-        self.0.iter().all(|(activity, it)| it.logged.is_none() || activity.is_finding())
+        let is_harmless = |it: &Failure| it.logged.is_none() || it.is_wait;
+        self.0.iter().all(|(activity, it)| is_harmless(it) || activity.is_finding())
     }
 
     pub(super) fn reported(&self) -> Vec<String> {

@@ -79,8 +79,7 @@ impl History {
         }
         let journal = self.node.journal();
         journal.barrier(ShardId(0)).await?;
-        let sessions = sessions(&*journal).await?;
-        Ok(sessions.get(&receipt.session).is_some_and(|last| *last >= receipt.seq))
+        has_record(&*journal, receipt).await
     }
 
     /// Permanently gives up the receipts of a session. Use it if a shard is behind a cut although
@@ -170,7 +169,12 @@ pub(crate) async fn restart(
     append(journal, epoch, last, &record, now).await
 }
 
-fn entity(journal: &dyn Journal) -> Result<EntityId> {
+/// Returns whether this node's replica has the record of a receipt.
+pub(crate) async fn has_record(journal: &dyn Journal, receipt: Receipt) -> Result<bool> {
+    Ok(sessions(journal).await?.get(&receipt.session).is_some_and(|last| *last >= receipt.seq))
+}
+
+pub(crate) fn entity(journal: &dyn Journal) -> Result<EntityId> {
     let entity = duractor::backup_sessions_entity(journal.shard_map().initial());
     entity.ok_or_else(|| BackupError::unavailable("shard 0 has no keys"))
 }

@@ -141,6 +141,9 @@ pub(crate) struct Head {
     /// The time until the next update. Earlier releases wrote none.
     #[serde(default)]
     pub(crate) interval_ms: u64,
+    /// Whether the writer has shut down, with all of its writes in that manifest.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_ended: bool,
 }
 
 impl Head {

@@ -1,7 +1,7 @@
 //! Restoring a backup into a data directory or a database.
 
 pub(crate) mod apply;
-mod check;
+pub(crate) mod check;
 pub(crate) mod plan;
 
 use std::{

@@ -1,6 +1,7 @@
 //! The store of [tiered history](duractor_journal::tier), in the envelopes of backups.
 
 mod owners;
+mod peers;
 mod requests;
 
 use std::{
@@ -129,6 +130,7 @@ impl TierLocation {
                 biased;
                 () = node.stopped() => {}
                 () = owners.run() => {}
+                () = peers::resolve_doubt(&node) => {}
             }
             repairs.inspect(JoinHandle::abort);
         }));
@@ -140,11 +142,15 @@ impl TierLocation {
         let problem = self.problem.clone();
         let bytes_per_s = self.repair_bytes_per_s;
         let repairs = async move {
-            let mut is_surveyed = false;
+            let (mut is_surveyed, mut has_failed) = (false, false);
             loop {
-                let repaired = repair(&store, &prefix, &mut is_surveyed, bytes_per_s).await;
-                *problem.lock().unwrap_or_else(PoisonError::into_inner) =
-                    repaired.err().map(|it| it.0);
+                // Each renewal of the log's claim looks at all locations.
+                if has_failed || !is_surveyed || store.has_seen_faults() {
+                    let repaired = repair(&store, &prefix, &mut is_surveyed, bytes_per_s).await;
+                    has_failed = repaired.is_err();
+                    *problem.lock().unwrap_or_else(PoisonError::into_inner) =
+                        repaired.err().map(|it| it.0);
+                }
                 sleep(REPAIR_INTERVAL).await;
             }
         };
@@ -227,6 +233,13 @@ impl TierStore for TierLocation {
                 return Ok(());
             }
             Err(unavailable(format!("the store did not keep the object {name}")))
+        })
+    }
+
+    fn put_unverified(&self, name: String, contents: Bytes) -> Pending<()> {
+        self.start(|it| async move {
+            let object = envelope::seal(&name, &contents, None).map_err(unavailable)?;
+            limited(it.store.put(&name, object)).await
         })
     }
 

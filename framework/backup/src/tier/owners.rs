@@ -35,7 +35,7 @@ use crate::{
 };
 
 const INTERVAL: Duration = Duration::from_secs(2);
-/// The bounds of the time between two surveys, which doubles while nothing changes.
+/// The bounds of the time between two surveys, which grows while nothing changes.
 const MIN_PAUSE: Duration = Duration::from_secs(8);
 const MAX_PAUSE: Duration = Duration::from_secs(600);
 
@@ -186,10 +186,13 @@ impl Owners {
             let is_leader = self.node.leader().is_leader();
             if is_gone || (Instant::now() >= due && (is_leader || unowned.is_some())) {
                 let removed = if is_leader { self.remove_former_members().await } else { Ok(()) };
-                if let Err(error) = removed.and(self.survey().await) {
+                let surveyed = removed.and(self.survey().await);
+                if let Err(error) = &surveyed {
                     tracing::debug!(%error, "cannot check who owns the tiered history; will retry");
                 }
-                (due, pause) = (Instant::now() + pause, (2 * pause).min(MAX_PAUSE));
+                let is_quiet = surveyed.is_ok() && known == (0, None);
+                let next = pause * if is_quiet { 16 } else { 2 };
+                (due, pause) = (Instant::now() + pause, next.min(MAX_PAUSE));
             }
         }
     }
@@ -314,6 +317,9 @@ impl Owners {
             delete(&*self.store, &unowned.claims).await?;
             self.remove(unowned.logs.keys().collect(), &entries).await?;
         }
+        // A process leaves its last few renewals.
+        unowned.claims.sort();
+        unowned.claims.dedup_by(|a, b| process_of(a) == process_of(b));
         Ok(unowned)
     }
 

@@ -14,6 +14,7 @@ mod restore;
 mod servers;
 mod sites;
 mod splits;
+mod stopping;
 mod support;
 mod tier;
 mod writers;

@@ -5,11 +5,13 @@ use duractor_backup::{BackupSetup, Location, TierLocation, Unowned};
 use duractor_journal::{
     AppendBatch, CommitStatus, JournalError, LogReader, NewEvent, Position, RequestId,
     record::Request,
-    tier::{GRACE, RENEWAL, TierStatus},
+    tier::{CLEAN_UP, GRACE, RENEWAL, TierStatus},
 };
 use futures_util::StreamExt;
 
 use crate::{prelude::*, privacy::master_key};
+
+mod origin;
 
 const ENTITIES: usize = 20;
 const LOCAL_BYTES: u64 = 8 * SEGMENT_BYTES;
@@ -30,7 +32,11 @@ fn builder(site: &Site, name: &str) -> NodeBuilder {
 
 /// Starts a node whose store is the site's.
 async fn start(site: &Site, name: &str, config: &Config) -> Node {
-    let node = builder(site, name).storage(config).start().await.unwrap();
+    start_with(site, builder(site, name), config).await
+}
+
+async fn start_with(site: &Site, builder: NodeBuilder, config: &Config) -> Node {
+    let node = builder.storage(config).start().await.unwrap();
     let store = TierLocation::immediate(site.remote(), node.keyring(), node.env().clone());
     store.attach(&node);
     node
@@ -272,7 +278,7 @@ async fn erasure_and_key_rotation_reach_the_store() {
         site.keyring = Some(Keyring::new(keys, &Env::production()).unwrap());
         let node = start(&site, "data", &config("file:///tier")).await;
         eventually(async || node.encryption_status().is_complete()).await;
-        tokio::time::sleep(2 * GRACE).await;
+        tokio::time::sleep(RENEWAL + 2 * GRACE).await;
         assert!(!stores(&site, other));
         assert_eq!(note::<KEPT>(&node, "8", "").await[0], text(0, 8));
         node.shutdown().await;
@@ -328,23 +334,6 @@ async fn copy_of_a_directory_leaves_the_originals_objects() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn moved_directory_completes_an_erasure_once_the_move_is_confirmed() {
-    let site = Site::new();
-    let node = start(&site, "data", &config("file:///tier")).await;
-    fill(&node, 30).await;
-    node.shutdown().await;
-    fs::rename(site.path("data"), site.path("moved")).unwrap();
-    let node = start(&site, "moved", &config("file:///tier")).await;
-    tokio::time::sleep(GRACE).await;
-    assert!(erase(&node, "7").await.is_err() && status(&node).has_leftovers);
-    assert_eq!(clean(&site, &node, false).await.claims.len(), 1);
-    let id = EntityId::new("kept", "7").unwrap();
-    eventually(async || node.erasure_status(&id).await.unwrap().unwrap().completed.is_some()).await;
-    assert!(!stores(&site, &text(0, 7)[100..140]) && stores(&site, &text(0, 8)[100..140]));
-    node.shutdown().await;
-}
-
-#[tokio::test(start_paused = true)]
 async fn erased_events_do_not_return_with_a_copy_of_the_location() {
     let site = Site::new();
     let node = start(&site, "data", &config("file:///tier")).await;
@@ -367,9 +356,31 @@ async fn erased_events_do_not_return_with_a_copy_of_the_location() {
     .await;
     // The operator repeats it for another node.
     site.store.objects().extend(copied);
-    tokio::time::sleep(RENEWAL + 2 * GRACE).await;
+    tokio::time::sleep(CLEAN_UP + 2 * GRACE).await;
     assert!(is_gone().await);
     assert_eq!(note::<KEPT>(&node, "8", "").await.len(), 30);
+    node.shutdown().await;
+}
+
+/// Each node made 42 requests a minute.
+#[tokio::test(start_paused = true)]
+async fn idle_node_makes_few_requests() {
+    let site = Site::new();
+    let node = start(&site, "data", &config("file:///tier")).await;
+    fill(&node, 30).await;
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    site.link.lock().unwrap().requests = 0;
+    tokio::time::sleep(2 * CLEAN_UP).await;
+    let per_minute = site.link.lock().unwrap().requests as f64 / 8.0;
+    assert!((2.0..20.0 / 3.0).contains(&per_minute), "{per_minute}");
+    assert!(site.count(&format!("{}/claims", status(&node).prefix)) <= 13);
+
+    // It still notices an outage, and writes nothing to a share that is not mounted.
+    let objects = std::mem::take(&mut *site.store.objects());
+    wait_for(&node, |it| it.problems.concat().contains("check tier.url")).await;
+    assert!(site.store.objects().is_empty());
+    *site.store.objects() = objects;
+    wait_for(&node, |it| it.problems.is_empty()).await;
     node.shutdown().await;
 }
 

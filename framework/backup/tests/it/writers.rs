@@ -195,22 +195,42 @@ async fn leader_without_a_record_waits_for_a_starting_node() {
 }
 
 #[tokio::test]
-async fn moved_directory_needs_one_take_over_or_the_setting() {
-    for is_detected in [true, false] {
+async fn moved_directory_needs_one_command_or_the_setting() {
+    for remedy in ["confirm-move", "take-over", "setting"] {
         let mut site = Site::new();
-        site.settings.detect_copies = is_detected;
+        site.settings.detect_copies = remedy != "setting";
         copy_stopped(&site).await;
         let node = site.node("copy").await;
         let backup = site.back_up(&node);
-        if is_detected {
+        if site.settings.detect_copies {
             wait_for_problem(&backup, "runs from a copy").await;
-            backup.take_over().await.unwrap();
+        }
+        match remedy {
+            "confirm-move" => duractor_backup::confirm_move(&node, Some(&backup)).await.unwrap(),
+            "take-over" => drop(backup.take_over().await.unwrap()),
+            _ => {}
         }
         eventually(async || record(&site, "copy") != record(&site, "original")).await;
         node.shutdown().await;
 
         site.settings.detect_copies = true;
         let node = site.node("copy").await;
+        let backup = site.back_up(&node);
+        eventually(async || backup.status().await.unwrap().active).await;
+        node.shutdown().await;
+    }
+}
+
+/// A `mv` stopped the backups.
+#[tokio::test]
+async fn renamed_directory_continues_its_backups() {
+    let site = Site::new();
+    copy_stopped(&site).await;
+    // The record of the previous release is enough, as long as the directory is where it was.
+    fs::remove_file(site.path("original/log/ORIGIN")).unwrap();
+    for (from, to) in [("original", "original"), ("original", "renamed"), ("renamed", "again")] {
+        fs::rename(site.path(from), site.path(to)).unwrap();
+        let node = site.node(to).await;
         let backup = site.back_up(&node);
         eventually(async || backup.status().await.unwrap().active).await;
         node.shutdown().await;
@@ -238,9 +258,6 @@ async fn empty_directory_is_refused_while_the_location_has_backups() {
     let node = builder.restore_if_empty(site.location().refuse_if_empty()).start().await.unwrap();
     assert_eq!(note::<KEPT>(&node, "a", "").await, ["live"]);
     node.shutdown().await;
-
-    site.link.lock().unwrap().is_down = true;
-    start("unchecked").await.unwrap().shutdown().await;
 }
 
 /// An empty site follows its primary, although its location may have backups.
@@ -251,6 +268,9 @@ fn only_a_node_without_other_sites_checks_for_backups() {
     config.backup.url = format!("file://{}", dir.path().display());
     let restorer = |config: &Config| BackupSetup::new(config).unwrap().restorer().unwrap();
     assert!(restorer(&config).unwrap().backup_check().is_some());
+    config.backup.check_if_empty = false;
+    assert!(restorer(&config).is_none());
+    config.backup.check_if_empty = true;
     config.site.peers.push("other=https://other.test".parse().unwrap());
     assert!(restorer(&config).is_none());
     config.backup.restore_if_empty = true;

@@ -1,11 +1,11 @@
 //! The status of the cluster, its nodes and its shards.
 
 use duractor_admin::api::{
-    DiskState, DrainKind, History, NodeStatus, Phase, Problem, RebalanceStatus, ShardStatus,
-    SiteStatus, Status, WitnessStatus,
+    ConfirmedMove, DirectoryState, DiskState, DrainKind, History, NodeStatus, Phase, Problem,
+    RebalanceStatus, ShardStatus, SiteStatus, Status, WitnessStatus,
 };
 
-use super::{Remote, work::lineage_fields};
+use super::{Confirmed, Remote, work::lineage_fields};
 use crate::{
     client::Route,
     failure::Result,
@@ -28,6 +28,17 @@ impl Remote<'_> {
 
     pub(crate) async fn problems(&self) -> Result {
         self.show(Route::api("cluster/problems"), |out, all: &Vec<_>| show_problems(out, all)).await
+    }
+
+    pub(crate) async fn confirm_move(&self, flags: Confirmed) -> Result {
+        let warning = "If this is a test copy and its original is stopped, the copy continues the \
+                       original's backups, and can remove its tiered events.";
+        self.out.confirm(flags.yes, warning, "moved")?;
+        let show = |out: &Output, nodes: &[ConfirmedMove]| {
+            let rows = nodes.iter().map(|it| row![it.node, optional(it.was.map(name)), "original"]);
+            out.table(["NODE", "DIRECTORY WAS", "IS NOW"], rows, "");
+        };
+        self.change_nodes(Route::api("cluster/confirm-move"), flags.why.body(), show).await
     }
 
     pub(crate) async fn history(&self, from: Option<u64>, limit: Option<usize>) -> Result {
@@ -130,6 +141,11 @@ fn show_nodes(out: &Output, nodes: &[NodeStatus]) {
         }));
         let disk = it.disk.filter(|disk| *disk != DiskState::Ok);
         state.extend(disk.map(|disk| format!("disk {}", name(disk))));
+        state.extend(match it.directory {
+            Some(DirectoryState::Copy) => Some("copied directory".to_owned()),
+            Some(DirectoryState::Remounted) => Some("remounted".to_owned()),
+            _ => None,
+        });
         let state = list(state);
         let ready = optional(it.ready.map(yes_no));
         let roles = list(&it.roles);

@@ -68,6 +68,8 @@ const COMMANDS: &[(&str, i32, &str)] = &[
     ("backup status", 0, "Backups are off"),
     ("backup create", 5, "set backup.url"),
     ("backup take-over --yes", 5, "set backup.url"),
+    ("confirm-move", 2, "test copy"),
+    ("confirm-move --yes", 0, "original"),
     ("tier clean", 2, "includes its original"),
     ("tier clean --dry-run", 5, "no tier.url"),
     ("site switchover --yes", 5, "site.name"),

@@ -179,7 +179,7 @@ async fn peer_of_an_earlier_release_is_reported_as_a_risk_to_the_witness() {
     let nodes = [pair.start(1).await, pair.start(2).await];
     let problems = || nodes[0].cluster().unwrap().status().problems.join("\n");
     until("the risk is reported", async || {
-        problems().contains("runs an earlier release, so a rest")
+        problems().contains("runs an earlier release, so a restore of the witness")
     })
     .await;
     shut_down(&nodes).await;

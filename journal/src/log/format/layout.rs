@@ -226,6 +226,14 @@ pub(crate) fn parse_name(name: &str) -> FileName {
     }
 }
 
+/// Reads a file of at most a megabyte.
+pub(crate) fn read_small(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
+    let file = disk.open(path)?;
+    let mut bytes = vec![0; file.len()?.min(1 << 20) as usize];
+    file.read_exact_at(0, &mut bytes)?;
+    Ok(bytes)
+}
+
 /// Creates a file atomically: `fill` writes it under a temporary name, and it is then renamed.
 /// After a crash, the file is either complete or absent.
 pub(crate) fn create_atomically<T>(

@@ -10,5 +10,6 @@ pub(crate) mod label;
 pub(crate) mod later_data;
 pub(crate) mod layout;
 pub(crate) mod markers;
+pub(crate) mod origin;
 pub(crate) mod progress;
 pub(crate) mod splits;

@@ -92,7 +92,7 @@ pub(crate) fn open(config: &LogConfig, env: &Env) -> Result<Opened, JournalError
     };
     let map = splits::load(disk, dir, &names, meta.shards)?;
     let groups = (0..map.count()).map(group).collect();
-    let claims = Claims::load(&config.tier, env, dir, meta.log_id);
+    let claims = Claims::load(&config.tier, env, (dir, &names), meta.log_id);
     let found = list(disk, dir, names, &meta, config.keyring.as_ref(), &claims)?;
     // A log that has been opened before always has a segment.
     if config.log_id.is_some() && found.files.is_empty() {

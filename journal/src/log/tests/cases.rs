@@ -127,8 +127,12 @@ fn new_segment_can_end_early() {
 async fn commits_tolerate_one_extra_unsealed_segment() {
     let disk = CrashDisk::default();
     let env = env(&disk, 1);
-    let claims =
-        crate::log::segment::tier::claims::Claims::load(&config().tier, &env, &config().dir, 1);
+    let claims = crate::log::segment::tier::claims::Claims::load(
+        &config().tier,
+        &env,
+        (&config().dir, &[]),
+        1,
+    );
     let shared = LogContext::new(config(), env, 1, (Arc::new(Files::new(2)), claims), Vec::new());
     // The last segment is active, and one more may be unsealed.
     for (segments, waits) in [(1, false), (2, false), (3, false), (4, true)] {

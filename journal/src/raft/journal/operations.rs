@@ -416,6 +416,10 @@ impl Journal for LogJournal {
         self.log.tier()
     }
 
+    fn directory(&self) -> Option<std::sync::Arc<dyn crate::origin::Directory>> {
+        Some(self.log.directory())
+    }
+
     fn scrub_status(&self) -> Option<ScrubStatus> {
         self.scrub.status()
     }

@@ -67,6 +67,8 @@ bugs! {
         SeatNeverExpires = "seat-never-expires", plants node_defect::SeatNeverExpires;
         /// A copy of a stopped node continues its original's backups.
         CopyContinuesBackups = "copy-continues-backups", plants backup::CopyContinuesBackups;
+        /// A node shuts down without archiving its last writes.
+        StopSkipsArchive = "stop-skips-archive", plants backup::StopSkipsArchive;
     }
     const ALL: &[Self];
 }
@@ -80,6 +82,7 @@ impl Defect {
             Self::RestoreUnnoticed => (&[Postgres], "database_restored"),
             Self::UnprovenHistory => (&[Backups], "old_directory"),
             Self::CopyContinuesBackups => (&[Backups], "copy_with_backup_url"),
+            Self::StopSkipsArchive => (&[Name::Restores], "ephemeral_restart"),
             Self::ServesUnasked => (&[Sites], "former_primary_restarted"),
             Self::FollowsRollback => (&[Sites], "old_directory"),
             Self::OldCopyAccepted => (&[], "old_replica"),
@@ -114,6 +117,9 @@ impl Defect {
         features.iter().for_each(|name| plan.enable(*name));
         plan.sizes = if features.is_empty() { &[3] } else { &[STANDALONE] };
         (plan.mistakes, plan.first_mistake) = (1, Some(mistake));
+        if self == Self::StopSkipsArchive {
+            plan.sizes = &[STANDALONE, 3];
+        }
         if self == Self::PauseOutlastsLapse {
             // Any change of the owner would end the pause.
             (plan.faults, plan.fault_rate, plan.mistakes) = ([Fault::Partition].into(), 0.1, 0);

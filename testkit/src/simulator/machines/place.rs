@@ -41,7 +41,7 @@ pub(crate) struct Process {
     pub(super) wires: Arc<SimLinks>,
     pub(super) dead: AtomicBool,
     /// Whether a graceful shutdown has begun.
-    pub(super) stopping: AtomicBool,
+    pub(crate) stopping: AtomicBool,
     pub(super) up: Lock<Up>,
 }
 

@@ -125,6 +125,12 @@ impl Redundant {
         Self { mode: Mode::ReadOnly, findings, newest, ..self.clone() }
     }
 
+    /// Returns this store for a reader of the newest manifest, whom other listings must not disturb.
+    pub(crate) fn undisturbed(&self) -> Self {
+        let newest = if self.mode == Mode::ReadOnly { self.newest.clone() } else { Arc::default() };
+        Self { newest, ..self.clone() }
+    }
+
     /// Returns this store with listings and deletions that leave no location out.
     pub(crate) fn everywhere(&self) -> Self {
         Self { mode: Mode::Everywhere, ..self.clone() }

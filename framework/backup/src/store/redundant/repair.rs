@@ -122,6 +122,11 @@ impl Redundant {
         Ok(self.locations.take_returns(&roster))
     }
 
+    /// Returns whether any request has found a fault that has not been repaired. Makes no request.
+    pub(crate) fn has_seen_faults(&self) -> bool {
+        self.locations.have_lapsed() || self.has_findings()
+    }
+
     /// Notes the objects in a directory that only some locations list.
     pub(crate) async fn survey(
         &self,

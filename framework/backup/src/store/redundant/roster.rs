@@ -255,6 +255,11 @@ impl Locations {
         self.state().roster.as_ref().map_or(0, Roster::unusable)
     }
 
+    /// Returns whether a location has been without its mark since its last return was taken.
+    pub(super) fn have_lapsed(&self) -> bool {
+        self.state().lapsed != 0
+    }
+
     /// Takes a new roster. Fails if too few locations can be used to tell what the archive has.
     pub(super) async fn read_marks(&self) -> Answer<Roster> {
         let roster = self.seat_all().await;

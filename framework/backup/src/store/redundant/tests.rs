@@ -478,6 +478,10 @@ async fn listed_manifest_is_not_missing_while_its_only_location_fails() {
         archive.cut(&[0], link);
         assert!(store.get(&name).await.unwrap_err().0.contains("L0: "));
         assert_eq!(store.get(&names::manifest(2)).await, Ok(None));
+        if !is_read_only {
+            list(&store.undisturbed(), names::MANIFESTS).await.unwrap();
+            assert!(store.get(&name).await.is_err(), "another reader's listing changes nothing");
+        }
 
         // A reader that begins again does not need that location.
         assert!(list(&store, names::MANIFESTS).await.unwrap().is_empty());

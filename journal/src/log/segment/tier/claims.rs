@@ -3,8 +3,9 @@
 //! A copy of a data directory uses its original's objects. Each process therefore publishes a
 //! *claim* that lists its files, and an object is removed only if no claim lists its file. Every
 //! claim has a new name, which is first [recorded](super::record) in the directory. A log removes
-//! only the claims that were published from the directory in which it runs. The original's last
-//! claim thus protects its objects from a copy, even while the original is stopped.
+//! only the claims that were published from the directory in which it runs, as far as its
+//! [origin](OriginFile) shows. The original's last claim thus protects its objects from a copy, even
+//! while the original is stopped.
 //!
 //! A volume that is rolled back in place has an earlier claim. For that case, the objects of a
 //! replaced file are kept for `tier.keep_ms`.
@@ -28,7 +29,11 @@ use super::{
 use crate::{
     env::Env,
     error::JournalError,
-    log::format::layout::create_atomically,
+    log::format::{
+        layout::create_atomically,
+        origin::{Earlier, OriginFile},
+    },
+    origin::{Directory, Origin},
     tier::{GRACE, RENEWAL, TierConfig, TierError, TierStore},
 };
 
@@ -56,8 +61,20 @@ pub(crate) enum Swept {
     All,
     /// This many remain, because a claim from another directory lists them.
     Held(u64),
+    /// This many remain for a few days, because the volume may be a clone.
+    Doubted(u64),
     /// Nothing was removed, because a claim that has disappeared may return, or objects may arrive.
     Postponed,
+}
+
+/// This process's claims.
+#[derive(Clone, Copy)]
+struct Current {
+    /// The number of the newest one that is known to be stored.
+    stored: u64,
+    /// The number of the newest one, which the next renewal reads back.
+    newest: u64,
+    published: Instant,
 }
 
 /// A log's objects in the store. Methods that use the store block.
@@ -65,12 +82,14 @@ pub(crate) struct Claims {
     pub link: Link,
     /// The configured location, or else the remembered one.
     pub url: String,
+    pub origin: Arc<OriginFile>,
+    /// The number that [`Record::directory`] has for this directory.
+    directory: Option<u64>,
     env: Env,
     dir: PathBuf,
     leases: Mutex<BTreeMap<u64, Weak<Lease>>>,
     record: Mutex<Record>,
-    /// The number of this process's newest claim that is known to be stored, and when it was.
-    current: Mutex<Option<(u64, Instant)>>,
+    current: Mutex<Option<Current>>,
     /// The id of this process, once it has tried to publish a claim.
     process: OnceLock<u64>,
     /// The processes of other directories that had claims in the last listing.
@@ -86,7 +105,13 @@ pub(crate) struct Claims {
 }
 
 impl Claims {
-    pub(crate) fn load(config: &TierConfig, env: &Env, dir: &Path, log_id: u64) -> Arc<Self> {
+    /// Reads the records of a directory that has the files `names`.
+    pub(crate) fn load(
+        config: &TierConfig,
+        env: &Env,
+        (dir, names): (&Path, &[String]),
+        log_id: u64,
+    ) -> Arc<Self> {
         let mut record = Record::read(&*env.disk, dir).unwrap_or_else(|error| {
             if error.kind() != std::io::ErrorKind::NotFound {
                 tracing::warn!(%error, "ignored the log's TIER file, which is unreadable");
@@ -95,15 +120,20 @@ impl Claims {
         });
         let volume = if config.detect_clones { env.disk.volume(dir) } else { Ok(0) };
         let directory = volume.and_then(|volume| Ok(volume ^ env.disk.identity(dir)?)).ok();
-        let is_same = directory.is_some() && record.directory == directory;
-        // A missing URL may be a mistake, so the last claim keeps the objects then too.
-        if (!is_same || config.url.is_empty()) && !planted!(CopyOwnsObjects) {
+        // A missing URL may be a mistake, so the last claim keeps the objects.
+        if config.url.is_empty() && !planted!(CopyOwnsObjects) {
             record.claims.clear();
         }
-        record.directory = directory;
+        let earlier = (!config.url.is_empty()).then(|| Earlier {
+            processes: record.claims.iter().map(|it| it.0).collect(),
+            ran_here: directory.is_some() && record.directory == directory,
+            trusts_volume: !config.detect_clones,
+        });
         Arc::new(Self {
             link: Link::new(log_id, config.cache_bytes),
             url: if config.url.is_empty() { &record.url } else { &config.url }.clone(),
+            origin: Arc::new(OriginFile::open(env, dir, names, earlier)),
+            directory,
             env: env.clone(),
             dir: dir.to_owned(),
             leases: Mutex::default(),
@@ -156,7 +186,7 @@ impl Claims {
         record.kept.extend(salts.iter().map(|salt| (*salt, now)));
         let excess = record.kept.len().saturating_sub(MAX_KEPT);
         record.kept.drain(..excess);
-        self.save(&record)
+        self.save(&mut record)
     }
 
     /// Lets the next sweep remove the objects of all files that are kept.
@@ -168,7 +198,7 @@ impl Claims {
     pub(crate) fn forget_kept(&self) -> Result<(), JournalError> {
         let mut record = lock(&self.record);
         record.kept.clear();
-        self.save(&record)
+        self.save(&mut record)
     }
 
     /// Stops keeping the files that were replaced this long ago. Returns whether there were any.
@@ -180,7 +210,10 @@ impl Claims {
         record.kept.len() < before
     }
 
-    fn save(&self, record: &Record) -> Result<(), JournalError> {
+    fn save(&self, record: &mut Record) -> Result<(), JournalError> {
+        // An earlier release would remove every claim that the record lists for this directory.
+        let are_own = record.claims.iter().all(|it| self.origin.doubt(it.0).is_none());
+        record.directory = self.directory.filter(|_| are_own);
         let bytes = record.encode();
         let saved =
             create_atomically(&*self.env.disk, &self.dir, FILE, |it| it.write_at(0, &bytes));
@@ -196,8 +229,13 @@ impl Claims {
         self.link.dir(&format!("claims/{:016x}-{number}", self.process()))
     }
 
-    fn current(&self) -> Option<u64> {
-        lock(&self.current).map(|(number, _)| number)
+    fn current(&self) -> Option<Current> {
+        *lock(&self.current)
+    }
+
+    /// Returns why one of the record's claims must be left alone, if it must.
+    fn doubt(&self, claim: &str) -> Option<Origin> {
+        self.origin.doubt(parse_claim(claim)?.0).filter(|_| !planted!(CopyOwnsObjects))
     }
 
     /// Returns why an object of a file that is still in use could not be read.
@@ -215,27 +253,48 @@ impl Claims {
         !self.is_ready() && !self.link.has_failed() && self.opened.elapsed() < ATTACH_TIMEOUT
     }
 
-    /// Checks that the store works and has this process's claim, and renews that if it is due.
+    /// Checks that the store works and has this process's claim, and renews that. Makes no request
+    /// unless the renewal is due or a request has failed.
     pub(crate) fn probe(&self, has_files: bool) -> Result<(), JournalError> {
         let store = self.link.attached()?;
-        let current = *lock(&self.current);
-        let is_recent = current.is_some_and(|(_, at)| at.elapsed() < RENEWAL);
-        let is_stored = match current.map_or(Ok(None), |(it, _)| store.get(self.name(it))()) {
-            Ok(claim) => claim.is_some(),
-            Err(TierError::Damaged(_)) => false,
+        let (current, began) = (self.current(), Instant::now());
+        if !self.link.has_failed() && current.is_some_and(|it| began < it.published + RENEWAL) {
+            return Ok(());
+        }
+        let stored = match current.map_or(Ok(None), |it| store.get(self.name(it.newest))()) {
+            Ok(claim) => claim.and(current).map(|it| it.newest),
+            Err(TierError::Damaged(_)) => None,
             Err(error) => return Err(self.link.fail(error)),
         };
-        if !is_stored && has_files {
+        if stored.is_none() && has_files {
             self.link.check_place(store)?;
         }
         self.link.recover_reads();
-        if !is_stored || self.link.has_failed() {
-            self.publish(store)?;
-        } else if !is_recent {
+        match stored.filter(|_| !self.link.has_failed()) {
+            None => self.publish(store)?,
             // The last claim still holds, for example while the disk is full.
-            let _ = self.publish(store);
+            Some(stored) => drop(self.renew(store, stored, began)),
         }
         self.link.usable().map(drop)
+    }
+
+    /// Publishes the claim under a new name, and leaves the one that is `stored` in place.
+    fn renew(&self, store: &dyn TierStore, stored: u64, now: Instant) -> Result<(), JournalError> {
+        // The volume's disks can be replaced one by one while the node runs.
+        let _ = self.origin.track();
+        let (newest, salts) = self.next_claim()?;
+        let written = store.put_unverified(self.name(newest), salts.into())();
+        written.map_err(|error| self.link.fail_writes(error))?;
+        if let Some(current) = lock(&self.current).as_mut().filter(|it| it.newest < newest) {
+            *current = Current { stored: stored.max(current.stored), newest, published: now };
+        }
+        Ok(())
+    }
+
+    /// Returns the names of the claims that are in use.
+    fn names(&self, current: Option<Current>) -> Vec<String> {
+        let numbers = current.into_iter().flat_map(|it| BTreeSet::from([it.stored, it.newest]));
+        numbers.map(|it| self.name(it)).collect()
     }
 
     /// Records a new claim, and returns its number and its contents.
@@ -247,7 +306,7 @@ impl Claims {
         let excess = record.claims.len().saturating_sub(MAX_PROCESSES);
         record.claims.drain(..excess);
         record.url.clone_from(&self.url);
-        self.save(&record)?;
+        self.save(&mut record)?;
         let salts = self.needed(true).into_iter().chain(record.kept.iter().map(|it| it.0));
         Ok((number, salts.flat_map(u64::to_le_bytes).collect()))
     }
@@ -259,12 +318,13 @@ impl Claims {
         let written = store.put(self.name(number), salts.into(), false)();
         written.map_err(|error| self.link.fail_writes(error))?;
         self.link.recover_writes();
+        let published = Current { stored: number, newest: number, published: Instant::now() };
         let replaced = match &mut *lock(&self.current) {
-            Some((newer, _)) if *newer > number => Some(number),
-            current => current.replace((number, Instant::now())).map(|(older, _)| older),
+            Some(newer) if newer.stored > number => Some(published),
+            current => current.replace(published),
         };
         // Nothing waits for this request, because a sweep removes what it leaves.
-        drop(store.delete(Vec::from_iter(replaced.map(|it| self.name(it)))));
+        drop(store.delete(self.names(replaced)));
         Ok(())
     }
 
@@ -280,20 +340,24 @@ impl Claims {
         let (old, others): (Vec<_>, Vec<_>) = {
             let record = lock(&self.record);
             // A claim with a higher number may be about to become the current one.
-            let current = self.current().unwrap_or(0);
+            let current = self.current().map_or(0, |it| it.stored);
             let is_in_use = |(process, number)| process == self.process() && number >= current;
             claims.retain(|name| !parse_claim(name).is_some_and(is_in_use));
-            claims.into_iter().partition(|name| record.has(name))
+            claims.into_iter().partition(|name| record.has(name) && self.doubt(name).is_none())
         };
         let is_earlier = |name: &String| parse_claim(name).is_some_and(|it| it.0 != self.process());
         self.had_earlier.fetch_or(old.iter().any(is_earlier), SeqCst);
+        let has_run_before = lock(&self.record).claims.iter().any(|it| it.0 != self.process());
         store.delete(old)().map_err(unavailable)?;
         // A process that runs publishes its claim again if that has been removed.
         let processes = others.iter().filter_map(|name| Some(parse_claim(name)?.0)).collect();
         let mut known = lock(&self.others);
         let mut sweeps_from = lock(&self.sweeps_from);
         if sweeps_from.is_none() || !known.is_subset(&processes) {
-            *sweeps_from = Some(Instant::now() + GRACE);
+            // The earlier process still runs if this directory is a clone that passes as its original.
+            let may_run = sweeps_from.is_none() && has_run_before;
+            let grace = if may_run { RENEWAL + GRACE } else { GRACE };
+            *sweeps_from = (*sweeps_from).max(Some(Instant::now() + grace));
         }
         *known = processes;
         Ok(others)
@@ -323,25 +387,36 @@ impl Claims {
         if self.sweeps_from() > Some(began) {
             return Ok(Swept::Postponed);
         }
-        let mut claimed = BTreeSet::new();
+        let (mut claimed, mut claims_all) = (BTreeSet::new(), false);
         for name in others.iter().filter(|name| !name.contains('#')) {
-            let salts = store.get(name.clone())().map_err(unavailable)?;
-            let salts =
-                salts.ok_or_else(|| unavailable(format!("{name} has just been replaced")))?;
-            claimed.extend(salts.as_chunks().0.iter().map(|it| u64::from_le_bytes(*it)));
+            match store.get(name.clone())() {
+                Ok(Some(salts)) => {
+                    claimed.extend(salts.as_chunks().0.iter().map(|it| u64::from_le_bytes(*it)));
+                }
+                Ok(None) => return Err(unavailable(format!("{name} has just been replaced"))),
+                Err(TierError::Damaged(_)) => claims_all = true,
+                Err(error) => return Err(unavailable(error)),
+            }
         }
         let mut unused = Vec::new();
         let mut held = 0;
         for name in objects {
             let salt = name.split('/').nth(2).and_then(|it| u64::from_str_radix(it, 16).ok());
-            match salt.filter(|salt| !needed.contains(salt)).map(|salt| claimed.contains(&salt)) {
+            let salt = salt.filter(|salt| !needed.contains(salt));
+            match salt.map(|salt| claims_all || claimed.contains(&salt)) {
                 Some(true) if !planted!(ClaimsIgnored) => held += 1,
                 Some(_) => unused.push(name),
                 None => {}
             }
         }
         store.delete(unused)().map_err(unavailable)?;
-        Ok(if held == 0 { Swept::All } else { Swept::Held(held) })
+        let record = lock(&self.record);
+        let expires = |it: &String| record.has(it) && self.doubt(it) == Some(Origin::Unsure);
+        Ok(match held {
+            0 => Swept::All,
+            _ if others.iter().all(expires) => Swept::Doubted(held),
+            _ => Swept::Held(held),
+        })
     }
 
     /// Removes this process's claim and forgets the location, unless a file still needs them.
@@ -349,8 +424,7 @@ impl Claims {
         if !self.needed(true).is_empty() {
             return Ok(false);
         }
-        let current = Vec::from_iter(self.current().map(|it| self.name(it)));
-        self.link.usable()?.delete(current)().map_err(unavailable)?;
+        self.link.usable()?.delete(self.names(self.current()))().map_err(unavailable)?;
         let path = self.dir.join(FILE);
         self.env.disk.remove(&path).map_err(|error| JournalError::io("removing", path, &error))?;
         Ok(true)

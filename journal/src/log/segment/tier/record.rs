@@ -9,7 +9,10 @@ use std::{io, path::Path};
 
 use crate::{
     disk::Disk,
-    log::format::codec::{Reader, put_bytes, put_varint},
+    log::format::{
+        codec::{Reader, put_bytes, put_varint},
+        layout::read_small,
+    },
 };
 
 pub(super) const FILE: &str = "TIER";
@@ -20,9 +23,10 @@ const VERSION: u8 = 2;
 pub(super) struct Record {
     pub url: String,
     /// The [identity](Disk::identity) of the directory in which it was written, combined with that
-    /// of its [volume](Disk::volume). Version 1 has none.
+    /// of its [volume](Disk::volume). Only a log without the file `ORIGIN` compares it.
+    /// Version 1 has none, and neither has a directory with claims that may be another one's.
     pub directory: Option<u64>,
-    /// Each process that ran in that directory, with the number of its newest claim.
+    /// Each process that ran in that directory or its original, with the number of its newest claim.
     pub claims: Vec<(u64, u64)>,
     /// The salt of each replaced file whose objects are kept, with the time of its replacement.
     pub kept: Vec<(u64, u64)>,
@@ -70,13 +74,11 @@ impl Record {
     }
 
     pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Self> {
-        let file = disk.open(&dir.join(FILE))?;
-        let mut bytes = vec![0; file.len()?.min(1 << 20) as usize];
-        file.read_exact_at(0, &mut bytes)?;
+        let bytes = read_small(disk, &dir.join(FILE))?;
         Self::decode(&bytes).ok_or_else(|| io::ErrorKind::InvalidData.into())
     }
 
-    /// Returns whether a claim was published from this directory.
+    /// Returns whether a claim was published by one of those processes.
     pub(super) fn has(&self, claim: &str) -> bool {
         parse_claim(claim)
             .is_some_and(|(of, n)| self.claims.iter().any(|it| it.0 == of && n <= it.1))

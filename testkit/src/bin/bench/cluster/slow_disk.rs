@@ -31,6 +31,7 @@ impl Disk for Slow<Arc<dyn Disk>> {
         fn allow_open_files();
         fn volume(dir: &Path) -> io::Result<u64>;
         fn identity(dir: &Path) -> io::Result<u64>;
+        fn place(dir: &Path) -> io::Result<duractor_journal::disk::Place>;
     }
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {

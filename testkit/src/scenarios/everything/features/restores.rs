@@ -4,6 +4,7 @@ use super::{
     super::prelude::*,
     restoring::{self, Point},
 };
+use crate::scenarios::deployment::RECOVERY;
 
 pub(crate) struct Restores;
 
@@ -46,7 +47,12 @@ impl Feature for Restores {
     }
 
     fn mistakes<'a>(&'a self, swarm: &'a Swarm, rng: Rng) -> Vec<Mistake<'a>> {
-        vec![mistake("share_unmounted", true, start_without_share(swarm, rng))]
+        // A site's peers would have to stop too, and a database is not ephemeral.
+        let has_own_disks = !swarm.has(Name::Postgres) && !swarm.has(Name::Sites);
+        vec![
+            mistake("share_unmounted", true, start_without_share(swarm, rng.clone())),
+            mistake("ephemeral_restart", has_own_disks, restart_on_new_disks(swarm, rng)),
+        ]
     }
 
     fn check<'a>(&'a self, swarm: &'a Swarm, _: Rng) -> Step<'a> {
@@ -58,6 +64,39 @@ impl Feature for Restores {
             Ok(())
         })
     }
+}
+
+/// Shuts all nodes down, together or in turn, and starts them on empty disks, where they restore
+/// themselves. The second round stops them right after their first writes.
+async fn restart_on_new_disks(swarm: &Swarm, mut rng: Rng) -> Checked {
+    for _ in 0..2 {
+        let old = swarm.primary();
+        swarm.write(&[0, 1, 3], &mut rng).await?;
+        let stop = async |id: NodeId| {
+            let Some((process, node)) = old.process(id) else { return Ok(()) };
+            process.stopping.store(true, Ordering::Relaxed);
+            let stopped = old.place(id).call(&process, 2 * RECOVERY, node.try_shutdown()).await;
+            old.shut_down(id).await;
+            match stopped {
+                Some(Ok(())) => Ok(()),
+                other => violated(format!("S: the shutdown of node {id} gave {other:?}")),
+            }
+        };
+        if rng.chance(0.5) {
+            futures_util::future::try_join_all(old.ids().into_iter().map(stop)).await?;
+        } else {
+            for id in old.ids() {
+                stop(id).await?;
+            }
+        }
+        old.finish().await;
+        let layout = old.layout().clone();
+        let world = swarm.add_world(layout, &mut rng);
+        restoring::restore_at_startup(&world).await?;
+        world.resume().await?;
+        swarm.fork(&world, Bounds::ALL).await?;
+    }
+    swarm.recover(&mut rng).await
 }
 
 /// Starts an empty node with `restore_if_empty` whose share is not mounted, and then mounts it.

@@ -4,7 +4,7 @@
 //! was acknowledged before its point and none that was requested after it, remembers request ids,
 //! and keeps erased entities erased.
 
-use duractor::restore::RestoreTarget;
+use duractor::restore::{RestoreTarget, Restorer};
 use duractor_backup::{Backup, BackupError, BackupStatus, Catalog, Location, Target};
 
 use super::super::prelude::*;
@@ -285,6 +285,18 @@ pub(crate) async fn restore(
         acked_before: Timestamp(point.unwrap_or(*least).max(*least).0 - margin),
         begun_by: Timestamp(point.unwrap_or(*most).0 + margin),
     })
+}
+
+/// Does on the first machine what `backup.restore_if_empty` does.
+pub(crate) async fn restore_at_startup(world: &World) -> Checked {
+    let (Some(bucket), sim) = (world.bucket(), world.place(FIRST).sim()) else { return Ok(()) };
+    let restore = bucket.for_tool(sim.env()).restore(Target::Latest);
+    let restore = restore.segment_bytes(world.run.plan.segment_bytes);
+    match Restorer::restore(&restore, DIR.into(), sim.env()).await {
+        Ok(true) => sim.crash(),
+        other => return violated(format!("A: the restore at startup gave {other:?}")),
+    }
+    Ok(())
 }
 
 /// Replaces a deployment with a restore of its backup, which has the usual settings. Returns the

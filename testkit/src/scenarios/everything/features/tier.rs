@@ -8,7 +8,7 @@ use duractor::cluster::Phase;
 use duractor_backup::{TierLocation, store::MemoryStore};
 use duractor_journal::{
     ReplayRange,
-    tier::{TierStatus, TierStore},
+    tier::{GRACE, RENEWAL, TierStatus, TierStore},
 };
 use futures_util::TryStreamExt;
 
@@ -87,7 +87,8 @@ impl Tier {
             };
             copy.retry("the return of the events", is_back).await?;
         }
-        wait(12_000).await;
+        // The copy's first sweep waits for its original's next renewal.
+        sleep(RENEWAL + 2 * GRACE).await;
         copy.finish().await;
         // A restart empties the original's cache.
         world.halt();
