@@ -141,17 +141,19 @@ impl Cluster {
         }
     }
 
-    /// Returns whether this node's shards keep a quorum of members that are not stopping too.
-    pub(crate) fn can_go_on(&self) -> bool {
+    /// Returns whether this node's shards keep a quorum of these other members, without those that
+    /// are known to be down or stopping.
+    pub(crate) fn can_go_on(&self, others: &[Member]) -> bool {
         let shared = &self.shared;
-        let stays = |it: Member| it != shared.me && shared.reaches(it) && !shared.is_stopping(it);
+        let stays =
+            |it: Member| others.contains(&it) && shared.reaches(it) && !shared.is_stopping(it);
         let state = shared.state();
         let is_protected = lock(&shared.witness.status).is_some_and(|it| it.protected);
         let keeps_quorum = |voters: &BTreeSet<Member>| {
             let staying = voters.iter().filter(|it| stays(**it)).count();
             voters.is_empty() || spare(&state, voters.len(), staying + 1, is_protected) > 0
         };
-        state.present().into_keys().any(stays)
+        others.iter().any(|it| stays(*it))
             && (state.has_shared_storage()
                 || shared.all_groups().iter().all(|group| keeps_quorum(&group.voters)))
     }

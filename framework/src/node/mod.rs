@@ -438,7 +438,7 @@ impl Node {
     }
 
     async fn finish_services(&self, limit: Duration) -> Result<(), NodeError> {
-        if self.shared.was_killed() || self.cluster.as_ref().is_some_and(Cluster::can_go_on) {
+        if self.shared.was_killed() {
             return Ok(());
         }
         for service in &self.services.0 {

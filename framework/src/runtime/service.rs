@@ -97,8 +97,8 @@ pub(crate) trait Service: Any + Send + Sync {
         Box::pin(async {})
     }
 
-    /// Runs after the last command, while the journal is still open, unless the rest of the cluster
-    /// can go on. An error makes the shutdown fail.
+    /// Runs after the last command, while the journal is still open. An error makes the shutdown
+    /// fail.
     fn finish<'a>(&'a self, _: &'a NodeContext, _limit: Duration) -> Starting<'a> {
         Box::pin(async { Ok(()) })
     }

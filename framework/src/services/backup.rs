@@ -1,15 +1,20 @@
 //! The node's side of backups, which the archiver in the `duractor-backup` crate takes.
 
 use std::{
-    sync::{Arc, OnceLock, Weak},
+    future::ready,
+    sync::{
+        Arc, OnceLock, Weak,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
     time::Duration,
 };
 
 use duractor_journal::ShardId;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
+use serde::{Deserialize, Serialize};
 
 use crate::{
-    cluster::model::readiness::NotReady,
+    cluster::{Cluster, ClusterError, NodeQuery, RejectReason, model::readiness::NotReady},
     config::{Config, ignored::backup_settings},
     runtime::{
         backup_hooks::{BackupHooks, sessions_entity},
@@ -24,6 +29,7 @@ use crate::{
 
 /// How long a node with `backup.url` waits for an archiver before it logs an error.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
+const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The node's archiver, once it is attached.
 pub(crate) type Archiver = OnceLock<Weak<dyn BackupHooks>>;
@@ -40,6 +46,32 @@ pub(crate) fn has_backups(shared: &NodeContext) -> bool {
 #[derive(Default)]
 pub(super) struct BackupService {
     needs_archiver: bool,
+    cluster: Option<Cluster>,
+    is_stopping: Arc<AtomicBool>,
+}
+
+/// Asks whether a node will keep running.
+#[derive(Serialize, Deserialize)]
+struct Stays {}
+
+impl NodeQuery for Stays {
+    const NAME: &'static str = "duractor.backup.stays";
+    type Reply = bool;
+}
+
+/// Returns whether the other members can go on archiving. They are asked, because a node that has
+/// just stopped still counts as reachable.
+async fn others_go_on(cluster: &Cluster) -> bool {
+    let stays = async |member| {
+        let reply = cluster.query(member, &Stays {}, ASK_TIMEOUT).await;
+        // An earlier release refuses the question.
+        let stays =
+            matches!(reply, Ok(true) | Err(ClusterError::Refused(RejectReason::NotNow { .. })));
+        stays.then_some(member)
+    };
+    let others = cluster.state().present().into_keys().filter(|it| *it != cluster.me());
+    let staying = join_all(Vec::from_iter(others.map(stays))).await;
+    cluster.can_go_on(&Vec::from_iter(staying.into_iter().flatten()))
 }
 
 impl Service for BackupService {
@@ -60,6 +92,11 @@ impl Service for BackupService {
         if let Some(config) = node.config() {
             self.configure(config);
         }
+        self.cluster.clone_from(&node.cluster);
+        if let Some(cluster) = &self.cluster {
+            let is_stopping = self.is_stopping.clone();
+            cluster.answer(move |Stays {}| Box::pin(ready(!is_stopping.load(SeqCst))));
+        }
         if self.needs_archiver {
             node.shared.state::<Expected>().0.get_or_init(|| ());
             spawn(Box::pin(expect_archiver(Arc::downgrade(&node.shared))));
@@ -75,6 +112,7 @@ impl Service for BackupService {
     }
 
     fn begin_shutdown<'a>(&'a self, shared: &'a NodeContext) -> BoxFuture<'a, ()> {
+        self.is_stopping.store(true, SeqCst);
         match archiver(shared) {
             Some(archiver) => archiver.before_shutdown(),
             None => Box::pin(async {}),
@@ -84,6 +122,11 @@ impl Service for BackupService {
     fn finish<'a>(&'a self, shared: &'a NodeContext, limit: Duration) -> Starting<'a> {
         Box::pin(async move {
             let Some(archiver) = archiver(shared) else { return Ok(()) };
+            if let Some(cluster) = &self.cluster
+                && others_go_on(cluster).await
+            {
+                return Ok(());
+            }
             archiver.finish(limit).await.map_err(|reason| NodeError::NotArchived { reason })
         })
     }

@@ -24,6 +24,9 @@ use crate::{
 
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The last position of each of this node's replicas.
+type Ends = Vec<(ShardId, Position)>;
+
 /// Archives all of this node's writes within a time limit, or returns why it cannot.
 pub(super) async fn finish(context: &Arc<Context>, limit: Duration) -> Result<()> {
     if matches!(context.node.site_role(), SiteRole::Standby | SiteRole::Fenced)
@@ -34,12 +37,13 @@ pub(super) async fn finish(context: &Arc<Context>, limit: Duration) -> Result<()
     let has_quorum =
         !matches!(owner(context).await, None | Some(Ownership::Other { leader: None }));
     let archive = async {
-        if let Ok(Some(head)) = archived(context).await {
+        let ends = ends(&*context.node.journal(), has_quorum).await?;
+        if let Ok(Some(head)) = archived(context, &ends).await {
             return Ok(head);
         }
         tokio::select! {
             biased;
-            head = until_archived(context) => head,
+            head = until_archived(context, &ends) => head,
             never = lead_while_owner(context) => never,
         }
     };
@@ -56,6 +60,21 @@ pub(super) async fn finish(context: &Arc<Context>, limit: Duration) -> Result<()
         let _ = timeout(limit.saturating_sub(began.elapsed()), context.write_head()).await;
     }
     Ok(())
+}
+
+/// Returns how far this node's replicas are. A follower first learns what has been committed.
+async fn ends(journal: &dyn Journal, has_quorum: bool) -> Result<Ends> {
+    let shards =
+        Vec::from_iter((0..journal.shards()).map(ShardId).filter(|it| journal.has_replica(*it)));
+    if has_quorum {
+        let barriers = Vec::from_iter(shards.iter().map(|it| journal.barrier(*it)));
+        let _ = timeout(ASK_TIMEOUT, join_all(barriers)).await;
+    }
+    let mut ends = Vec::new();
+    for shard in shards {
+        ends.push((shard, journal.end(shard).await?));
+    }
+    Ok(ends)
 }
 
 async fn owner(context: &Context) -> Option<Ownership> {
@@ -80,32 +99,33 @@ async fn lead_while_owner<T>(context: &Arc<Context>) -> T {
 }
 
 /// Waits for as long as some node's archiver works.
-async fn until_archived(context: &Arc<Context>) -> Result<Head> {
+async fn until_archived(context: &Arc<Context>, ends: &Ends) -> Result<Head> {
     let mut worked = Instant::now();
     loop {
         let asks = context.members().into_iter();
         let replies = join_all(asks.map(|it| context.ask(it, Request::Cut, ASK_TIMEOUT))).await;
         sleep(POLL_INTERVAL / 2).await;
-        let failure = match (archived(context).await, replies.into_iter().find_map(Result::ok)) {
-            (Ok(Some(head)), _) => return Ok(head),
-            (_, Some(status)) if !status.is_archiving && !status.problems.is_empty() => {
-                return Err(BackupError::unavailable(status.problems.join("; ")));
-            }
-            (Ok(None), Some(_)) => {
-                worked = Instant::now();
-                continue;
-            }
-            (Ok(None), None) => BackupError::unavailable("the cluster has no leader"),
-            (Err(error), _) => error,
-        };
+        let failure =
+            match (archived(context, ends).await, replies.into_iter().find_map(Result::ok)) {
+                (Ok(Some(head)), _) => return Ok(head),
+                (_, Some(status)) if !status.is_archiving && !status.problems.is_empty() => {
+                    return Err(BackupError::unavailable(status.problems.join("; ")));
+                }
+                (Ok(None), Some(_)) => {
+                    worked = Instant::now();
+                    continue;
+                }
+                (Ok(None), None) => BackupError::unavailable("the cluster has no leader"),
+                (Err(error), _) => error,
+            };
         if worked.elapsed() >= LEADER_TIMEOUT {
             return Err(failure);
         }
     }
 }
 
-/// Returns the location's head if its newest point has all that this node's replicas have.
-async fn archived(context: &Context) -> Result<Option<Head>> {
+/// Returns the location's head if its newest point has every write up to `ends`.
+async fn archived(context: &Context, ends: &Ends) -> Result<Option<Head>> {
     let node = &context.node;
     let Latest { manifest, head, highest, .. } = context.location.latest().await?;
     let Some(newest) = manifest.filter(|it| it.restorable && it.number == highest) else {
@@ -119,9 +139,9 @@ async fn archived(context: &Context) -> Result<Option<Head>> {
     {
         return Ok(None);
     }
-    for shard in (0..journal.shards()).map(ShardId).filter(|it| journal.has_replica(*it)) {
+    for &(shard, end) in ends {
         match newest.positions().get(usize::from(shard.0)) {
-            Some(archived) if !has_writes(&*journal, shard, *archived).await? => {}
+            Some(archived) if !has_writes(&*journal, shard, *archived, end).await? => {}
             _ => return Ok(None),
         }
     }
@@ -129,9 +149,14 @@ async fn archived(context: &Context) -> Result<Option<Head>> {
     Ok(Some(Head { manifest: highest, confirmed, ..Head::default() }))
 }
 
-/// Returns whether a replica has anything after a position that a restore would keep.
-async fn has_writes(journal: &dyn Journal, shard: ShardId, mut after: Position) -> Result<bool> {
-    let (end, receipts) = (journal.end(shard).await?, history::entity(journal)?);
+/// Returns whether a replica has anything between two positions that a restore would keep.
+async fn has_writes(
+    journal: &dyn Journal,
+    shard: ShardId,
+    mut after: Position,
+    end: Position,
+) -> Result<bool> {
+    let receipts = history::entity(journal)?;
     while after < end {
         let changes = journal.changes(shard, after, end, 64 << 10).await?;
         let mut written = changes.records.iter().map(|it| &it.entity);
