@@ -18,7 +18,16 @@ fn allowed(method: &str, path: &str) -> &'static [&'static str] {
         // None of these users is an admin who may also read payloads.
         "post" if ends_with(&["/peer"]) => &[],
         "get" => &["viewer", "payloads", "operator", "admin"],
-        _ if ends_with(&["/erase", "/reset", "/forget", "/take-over", "/split", "/clean"]) => {
+        _ if ends_with(&[
+            "/erase",
+            "/reset",
+            "/forget",
+            "/take-over",
+            "/split",
+            "/clean",
+            "/confirm-move",
+        ]) =>
+        {
             &["admin"]
         }
         _ if ends_with(&["/decommission", "/remove", "/skip-absent-voters", "/replication"]) => {

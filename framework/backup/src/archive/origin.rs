@@ -166,7 +166,8 @@ fn expect_no_copy(origin: &Origin) -> Result<()> {
     };
     let reason = format!(
         "{cause} from a copy of the data directory that was backed up there; set backup.url to \
-         another location, or run `duractor confirm-move` if the original will not run again"
+         another location, or, if the original will not run again, run `duractor confirm-move` or \
+         `duractor backup take-over`"
     );
     Err(BackupError::InUse { reason })
 }
