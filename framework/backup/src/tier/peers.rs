@@ -11,7 +11,10 @@ use futures_util::FutureExt;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-const INTERVAL: Duration = Duration::from_secs(5);
+const ASK_TIMEOUT: Duration = Duration::from_secs(5);
+/// The bounds of the time between two rounds of questions.
+const MIN_PAUSE: Duration = Duration::from_millis(100);
+const MAX_PAUSE: Duration = Duration::from_secs(10);
 
 /// Asks a node since when its directory is known to be the original, if it is.
 #[derive(Serialize, Deserialize)]
@@ -32,18 +35,20 @@ pub(super) async fn resolve_doubt(node: &Node) {
         let since = own.origin().filter(|it| it.0 == Origin::Same).map(|it| it.1);
         async move { since }.boxed()
     });
+    let mut pause = MIN_PAUSE;
     while let Some((Origin::Unsure, since)) = directory.origin() {
         // A node that its cluster has rejected is never ready.
         let members = cluster.state().present().into_keys().filter(|_| node.readiness().is_ok());
         for member in members.collect::<Vec<_>>() {
-            let reply = cluster.query(member, &OriginalSince {}, INTERVAL).await;
+            let reply = cluster.query(member, &OriginalSince {}, ASK_TIMEOUT).await;
             if reply.is_ok_and(|it| it.is_some_and(|theirs| theirs < since)) {
                 let directory = directory.clone();
                 node.env().offload(move || directory.confirm(Origin::Unsure)).await;
                 break;
             }
         }
-        sleep(INTERVAL).await;
+        sleep(pause).await;
+        pause = (2 * pause).min(MAX_PAUSE);
     }
     pending().await
 }

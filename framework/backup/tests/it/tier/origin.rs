@@ -2,6 +2,7 @@
 
 use std::io;
 
+use duractor::{cluster::NodeQuery, config::Loader, link::dev::free_addresses};
 use duractor_journal::{
     disk::{Disk, DiskFile, DiskLock, StdDisk},
     env::Clock,
@@ -67,8 +68,8 @@ async fn renamed_directory_needs_no_command_and_a_moved_one_needs_either() {
             "none" => fs::rename(site.path("data"), site.path("moved")).unwrap(),
             _ => copy_dir(&site.path("data"), &site.path("moved")),
         }
-        // The verdict outlasts a restart.
-        start(&site, "moved", &config("file:///tier")).await.shutdown().await;
+        // The verdict outlasts a start without a tier, such as that of a tool.
+        builder(&site, "moved").start().await.unwrap().shutdown().await;
         let node = start(&site, "moved", &config("file:///tier")).await;
         tokio::time::sleep(GRACE).await;
         let is_held = erase(&node, "7").await.is_err();
@@ -113,4 +114,55 @@ async fn remount_is_no_problem_and_keeps_the_objects_for_a_week() {
 
     // Another remount does not prolong the wait.
     until_erased(&site, &start(3, 8).await).await;
+}
+
+/// The question with which a node that is unsure asks the other members.
+#[derive(serde::Serialize, serde::Deserialize)]
+struct OriginalSince {}
+
+impl NodeQuery for OriginalSince {
+    const NAME: &'static str = "duractor.tier.original-since";
+    type Reply = Option<Timestamp>;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_member_that_has_stayed_in_place_ends_the_doubt() {
+    let site = Site::new();
+    let addresses = Vec::from_iter(free_addresses(2).unwrap().iter().map(ToString::to_string));
+    let start = async |at: usize, mount| {
+        let config = Loader::new()
+            .set("node.number", (at + 1).to_string())
+            .set("node.data_dir", site.path(at.to_string()).display().to_string())
+            .set("net.listen", &addresses[at])
+            .set("net.insecure", "true")
+            .set("discovery.seeds", addresses.join(","))
+            .set("cluster.bootstrap_expect", "2")
+            .set("cluster.shards", "1")
+            .set("tier.url", "file:///tier");
+        let env = Env { disk: Arc::new(Mounted(mount)), ..Env::production() };
+        Node::clustered(config.load().unwrap()).env(env).start().await.unwrap()
+    };
+    let attach = |node: &Node| TierLocation::new(site.location()).unwrap().attach(node);
+    let (first, second) = tokio::join!(start(0, 1), start(1, 1));
+    attach(&first);
+    second.shutdown().await;
+    let second = start(1, 2).await;
+    assert_eq!(origin(&second), Origin::Unsure);
+    attach(&second);
+    eventually(async || origin(&second) == Origin::Same).await;
+    tokio::join!(first.shutdown(), second.shutdown());
+
+    // In a cloned cluster, a node that has joined since then knows nothing about the original.
+    let (first, second) = tokio::join!(start(0, 3), start(1, 3));
+    let (asked, questions) = std::sync::mpsc::channel();
+    first.cluster().unwrap().answer(move |_: OriginalSince| {
+        let _ = asked.send(());
+        Box::pin(async { Some(Later(1).now()) })
+    });
+    attach(&second);
+    for _ in 0..2 {
+        eventually(async || questions.try_recv().is_ok()).await;
+    }
+    assert_eq!(origin(&second), Origin::Unsure);
+    tokio::join!(first.shutdown(), second.shutdown());
 }

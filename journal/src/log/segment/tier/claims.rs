@@ -120,15 +120,16 @@ impl Claims {
         });
         let volume = if config.detect_clones { env.disk.volume(dir) } else { Ok(0) };
         let directory = volume.and_then(|volume| Ok(volume ^ env.disk.identity(dir)?)).ok();
-        // A missing URL may be a mistake, so the last claim keeps the objects.
-        if config.url.is_empty() && !planted!(CopyOwnsObjects) {
-            record.claims.clear();
-        }
-        let earlier = (!config.url.is_empty()).then(|| Earlier {
+        let is_used = !config.url.is_empty() || !record.claims.is_empty();
+        let earlier = is_used.then(|| Earlier {
             processes: record.claims.iter().map(|it| it.0).collect(),
             ran_here: directory.is_some() && record.directory == directory,
             trusts_volume: !config.detect_clones,
         });
+        // A missing URL may be a mistake, so the last claim keeps the objects.
+        if config.url.is_empty() && !planted!(CopyOwnsObjects) {
+            record.claims.clear();
+        }
         Arc::new(Self {
             link: Link::new(log_id, config.cache_bytes),
             url: if config.url.is_empty() { &record.url } else { &config.url }.clone(),
