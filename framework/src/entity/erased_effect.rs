@@ -147,6 +147,12 @@ pub(crate) trait Envelope: Send {
         false
     }
 
+    /// Returns whether it inspects the entity or changes one of its calls. It counts as accepted
+    /// work, because an operator needs it to free an entity whose mailbox is full.
+    fn is_management(&self) -> bool {
+        false
+    }
+
     /// Returns whether it continues work that was already accepted. No capacity limit applies to
     /// such a command, and it counts against none, because the capacity that it would wait for may
     /// be held by work that waits for it.

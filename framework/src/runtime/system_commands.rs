@@ -32,8 +32,10 @@ pub(crate) trait SystemCommand: Send + 'static {
     const IS_USE: bool = true;
     /// See [`Envelope::is_wake`].
     const IS_WAKE: bool = false;
+    /// See [`Envelope::is_management`].
+    const IS_MANAGEMENT: bool = false;
     /// See [`Envelope::is_accepted_work`]. It always holds for a command with an origin.
-    const IS_ACCEPTED_WORK: bool = Self::IS_WAKE;
+    const IS_ACCEPTED_WORK: bool = Self::IS_WAKE || Self::IS_MANAGEMENT;
 
     /// See [`Envelope::inspect`].
     fn inspect(&mut self, _: &SystemState) {}
@@ -102,6 +104,10 @@ impl<C: SystemCommand> Envelope for SystemEnvelope<C> {
 
     fn is_wake(&self) -> bool {
         C::IS_WAKE
+    }
+
+    fn is_management(&self) -> bool {
+        C::IS_MANAGEMENT
     }
 
     fn is_accepted_work(&self) -> bool {
@@ -179,6 +185,7 @@ struct InspectState<T> {
 impl<T: Send + 'static> SystemCommand for InspectState<T> {
     type Reply = T;
     const NAME: &'static str = "(look)";
+    const IS_MANAGEMENT: bool = true;
     const IS_USE: bool = false;
 
     fn handle(&mut self, _: &dyn DynEntity, state: &dyn DynState, cx: &Context) -> ErasedEffect {
@@ -210,6 +217,7 @@ struct InspectSystemState<T> {
 impl<T: Send + 'static> SystemCommand for InspectSystemState<T> {
     type Reply = T;
     const NAME: &'static str = "(look at meta)";
+    const IS_MANAGEMENT: bool = true;
     const IS_USE: bool = false;
 
     fn inspect(&mut self, meta: &SystemState) {
@@ -315,6 +323,7 @@ struct ChangeCall {
 impl SystemCommand for ChangeCall {
     type Reply = bool;
     const NAME: &'static str = "(change call)";
+    const IS_MANAGEMENT: bool = true;
 
     fn inspect(&mut self, meta: &SystemState) {
         self.is_pending = Some(meta.calls().contains_key(&self.number));

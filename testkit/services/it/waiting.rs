@@ -256,27 +256,33 @@ fn exclusive_call_holds_back_timers_and_transactions() {
 
 #[test]
 fn operator_can_end_a_call_although_the_mailbox_is_crowded() {
-    passes(sim().nodes(1), 1, async |world: World| {
-        let account = account(&world, 1, 50_000).await;
-        let crowd = (0..30).map(|n| {
-            let account = account.clone();
-            async move {
-                sleep(millis(n)).await;
-                later(account.balance()).await
-            }
+    for tells in [false, true] {
+        passes(sim().nodes(1), 1, async |world: World| {
+            let account = account(&world, 1, 50_000).await;
+            let crowd = (0..30).map(|n| {
+                let account = account.clone();
+                async move {
+                    sleep(millis(30 + n)).await;
+                    match tells {
+                        true => drop(account.tell(Add { cents: 1 })),
+                        false => drop(account.balance().await),
+                    }
+                }
+            });
+            let fail = async {
+                sleep(secs(1)).await;
+                assert!(matches!(account.balance().await, Err(AskError::Busy { .. })));
+                let number = account.pending_work().await.unwrap().calls[0].number;
+                let change = CallChange::Fail { reason: "stuck".into() };
+                let inspector = world.node(1).unwrap().inspect();
+                assert!(inspector.change_call(account.id(), number, change).await.unwrap());
+            };
+            // The running attempt does not stop early, so the call ends when that times out.
+            let withdraw = account.withdraw(40_000, false).timeout(secs(60)).into_future();
+            let (reply, _) = join(withdraw, join(join_all(crowd), fail)).await;
+            assert_eq!(reply.unwrap_err().rejected(), Some(Refused::NotCleared));
         });
-        let fail = async {
-            sleep(secs(1)).await;
-            let number = account.pending_work().await.unwrap().calls[0].number;
-            let change = CallChange::Fail { reason: "stuck".into() };
-            let inspector = world.node(1).unwrap().inspect();
-            assert!(inspector.change_call(account.id(), number, change).await.unwrap());
-        };
-        // The running attempt does not stop early, so the call ends when that times out.
-        let withdraw = account.withdraw(40_000, false).timeout(secs(60)).into_future();
-        let (reply, _) = join(withdraw, join(join_all(crowd), fail)).await;
-        assert_eq!(reply.unwrap_err().rejected(), Some(Refused::NotCleared));
-    });
+    }
 }
 
 /// Cause: commands waited for an exclusive call whose result the entity could not handle.

@@ -57,7 +57,7 @@ impl StateMachine {
         if !effect.after.timers.is_empty() && !is_accepted {
             self.check_timers(&effect.after.timers, rules.settings.timers)?;
         }
-        let mut wait = self.plan_wait(rules, envelope, &mut effect)?;
+        let mut wait = self.plan_wait(envelope, &mut effect)?;
         // A stashed command has not been executed yet, and one that waits has no reply yet.
         let origin = envelope.options().origin.clone();
         let origin = origin.filter(|it| !(effect.stash || wait.begins && it.wants_reply()));

@@ -444,13 +444,13 @@ impl StateMachine {
             return (self.step(rules, now, envelope), self.take_unstashed());
         }
         if let Some(number) = self.awaited_call(&*envelope) {
-            return (self.join_call(rules, number, envelope), unstashed);
+            return (self.join_call(number, envelope), unstashed);
         }
         if let Some(what) = self.reply_without_handler(rules, now, &mut envelope) {
             return (self.reply(what, envelope), unstashed);
         }
         if self.must_defer(&*envelope) {
-            return (self.defer(rules, envelope), unstashed);
+            return (self.defer(envelope), unstashed);
         }
         let lease_read = envelope.options().lease_read && !self.lacks_lease;
         let decided = catch_unwind(AssertUnwindSafe(|| self.decide(rules, now, envelope.as_mut())));

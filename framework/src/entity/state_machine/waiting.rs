@@ -101,7 +101,6 @@ impl StateMachine {
     /// Completes the record of a command that waits, and finds the command that this one answers.
     pub(super) fn plan_wait(
         &self,
-        rules: &Rules,
         envelope: &dyn Envelope,
         effect: &mut ErasedEffect,
     ) -> Result<Wait, Halt> {
@@ -122,7 +121,6 @@ impl StateMachine {
         if self.context.level < WAITER_LEVEL {
             return Err(Halt::Refuse(AskError::needs_level(WAITER_LEVEL, self.context.level)));
         }
-        self.check_room_to_wait(rules, envelope)?;
         let command = wait.ends.as_ref().map_or(envelope.name(), |(_, earlier)| &earlier.command);
         if waiter.command != command {
             let missing = format!("Resumed<{command}, _>");
@@ -164,12 +162,7 @@ impl StateMachine {
     }
 
     /// Lets a retry wait for the call of an earlier attempt.
-    pub(super) fn join_call(
-        &mut self,
-        rules: &Rules,
-        number: u64,
-        envelope: BoxEnvelope,
-    ) -> Decision {
+    pub(super) fn join_call(&mut self, number: u64, envelope: BoxEnvelope) -> Decision {
         let digest = envelope.options().metadata.request_digest();
         let is_other = |waiter: &Waiter| {
             waiter.command != envelope.name()
@@ -180,7 +173,7 @@ impl StateMachine {
             let error = reused_id(envelope.name());
             return self.reject(envelope, error);
         }
-        self.set_aside(rules, envelope, Some(number), rank_of_call(number))
+        self.set_aside(envelope, Some(number), rank_of_call(number))
     }
 
     /// Returns the completion of a delivery that has waited, still without its reply.
@@ -253,43 +246,21 @@ impl StateMachine {
     }
 
     /// Sets such a command aside.
-    pub(crate) fn defer(&mut self, rules: &Rules, envelope: BoxEnvelope) -> Decision {
-        self.set_aside(rules, envelope, self.meta.exclusive_call(), DEFERRED)
+    pub(crate) fn defer(&mut self, envelope: BoxEnvelope) -> Decision {
+        self.set_aside(envelope, self.meta.exclusive_call(), DEFERRED)
     }
 
     /// Stashes a command that waits for a call or a lookup. An ask fails instead if the call is
     /// unlikely to end without an operator.
-    fn set_aside(
-        &mut self,
-        rules: &Rules,
-        envelope: BoxEnvelope,
-        call: Option<u64>,
-        rank: u64,
-    ) -> Decision {
+    fn set_aside(&mut self, envelope: BoxEnvelope, call: Option<u64>, rank: u64) -> Decision {
         if let Some(call) = call.and_then(|number| self.meta.calls().get(&number))
             && let Some(reason) = call.last_rejection().filter(|_| is_ask(&*envelope))
         {
             let (entity, activity) = (self.context.entity.clone(), call.input.command.clone());
             return self.reject(envelope, AskError::Blocked { entity, activity, reason });
         }
-        if let Err(halt) = self.check_room_to_wait(rules, &*envelope) {
-            return self.halt(envelope, halt);
-        }
         self.stash.get_or_insert_default().push(envelope, rank);
         Decision::Held
-    }
-
-    /// Rejects an ask that would wait in the mailbox's last place. An operator's command that ends
-    /// the call must still fit.
-    fn check_room_to_wait(&self, rules: &Rules, envelope: &dyn Envelope) -> Result<(), Halt> {
-        let waiting = self.stash.as_ref().map_or(0, |stash| stash.from_callers);
-        if is_ask(envelope) && waiting > 0 && waiting + 1 >= rules.settings.mailbox {
-            return Err(Halt::Refuse(AskError::Busy {
-                entity: self.context.entity.clone(),
-                waiting,
-            }));
-        }
-        Ok(())
     }
 
     /// Takes the oldest command that no longer has to wait.

@@ -333,7 +333,8 @@ impl Mailbox {
         // Check under the lock, so that a shutdown or shard loss either sees this command or has
         // already happened.
         let taken = shared.check_open().and_then(|()| self.check_owned());
-        let taken = taken.and_then(|()| self.check_role(envelope.is_accepted_work()));
+        let is_retried = envelope.is_accepted_work() && !envelope.is_management();
+        let taken = taken.and_then(|()| self.check_role(is_retried));
         if let Err(error) = taken.and_then(|()| self.admit(&mut inner, &envelope)) {
             if matches!(inner.phase, Phase::Vacant) {
                 // The mailbox was created only for this command, so a rejection must not leave it
