@@ -8,9 +8,13 @@ use std::{
 use duractor::{
     CommandError, Metadata, RequestId, TransactionError,
     activity::{ActivityError, ActivitySettings, Attempt, Resumed, with_state},
+    export::{Import, Selection},
     inspect::CallChange,
 };
-use futures_util::future::{join, join_all};
+use futures_util::{
+    TryStreamExt,
+    future::{join, join_all},
+};
 use tokio::time::sleep;
 
 use crate::{common::*, levels::with_member_at};
@@ -116,6 +120,31 @@ impl Account {
         let price = sku.parse().ok()?;
         sleep(millis(price as u64)).await;
         Some(price)
+    }
+}
+
+/// An entity whose wait is only in a snapshot, unless it keeps its events.
+struct Till {
+    deletes_events: bool,
+}
+
+#[entity(kind = "till")]
+impl Till {
+    fn apply((): &mut (), _: &Moved) {}
+
+    fn settings(&self) -> EntitySettings {
+        let settings = EntitySettings::default().snapshot_every(1).keep_snapshots(1);
+        settings.delete_events(self.deletes_events)
+    }
+
+    #[command]
+    fn close() -> Effect<Self, ()> {
+        Effect::wait_for(Clear(20_000))
+    }
+
+    #[handle]
+    fn closed(_: Resumed<Close, Clear>) -> Effect<Self, ()> {
+        Effect::reply(())
     }
 }
 
@@ -378,6 +407,33 @@ fn no_command_waits_until_every_member_has_level_9() {
         world.until("the upgrade", secs(30), async || leader.check_level(9).is_ok()).await;
         assert_eq!(account.withdraw(1, false).await.unwrap(), 4);
     });
+}
+
+#[test]
+fn no_wait_is_imported_until_every_member_has_level_9() {
+    for deletes_events in [false, true] {
+        let sim = Sim::new(move |node, _: &World| {
+            let clear = with_state(Keys::default(), clear);
+            node.register(Till { deletes_events }).activity(ActivitySettings::default(), clear)
+        });
+        passes(sim.shards(1), 1, async |world: World| {
+            let node = world.node(1).unwrap();
+            node.entity::<Till>("a").unwrap().tell(Close {}).unwrap();
+            world.advance(secs(15)).await;
+            let chunks = node.export(Selection::default()).await.unwrap();
+            let chunks: Vec<_> = chunks.try_collect().await.unwrap();
+            let lines = String::from_utf8(chunks.concat()).unwrap();
+            assert_eq!(lines.contains("duractor.call-awaited"), !deletes_events, "{lines}");
+            let lines = lines.replace(r#""key":"a""#, r#""key":"b""#);
+            let import = || Import::read(lines.as_bytes(), tempfile::tempfile).unwrap();
+
+            let leader = with_member_at(&world, 8).await;
+            assert_mentions(&format!("{:?}", leader.import(import()).await), &["cluster level 9"]);
+            world.restart(3);
+            world.until("the upgrade", secs(30), async || leader.check_level(9).is_ok()).await;
+            leader.import(import()).await.unwrap();
+        });
+    }
 }
 
 #[test]

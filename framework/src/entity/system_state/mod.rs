@@ -40,7 +40,9 @@ use bytes::Bytes;
 use duractor_journal::{EntityId, Seq, Timestamp};
 
 use self::{
-    activities::{Activities, CallKey, FailedAttempt, PendingCall, Sender, Stop, Waiter},
+    activities::{
+        Activities, CallKey, FailedAttempt, PendingCall, Sender, Stop, WAITER_LEVEL, Waiter,
+    },
     deletion::LastDeletion,
     held::Preparations,
     inbox::{Inbox, LastDelivery},
@@ -155,6 +157,11 @@ enum Section {
 
 /// An encoded section: its name, version and fields.
 pub(crate) type Packed = (String, u16, Bytes);
+
+/// Returns the cluster level from which a section may be imported, if that is restricted.
+pub(crate) fn section_level((name, ..): &Packed) -> Option<u16> {
+    (name == "waiters").then_some(WAITER_LEVEL)
+}
 
 /// The highest delivery, reminder and call numbers assigned. If these are committed, so are all
 /// lower ones.

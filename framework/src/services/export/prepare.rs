@@ -19,7 +19,7 @@ use crate::{
         erased_effect::panic_text,
         error::AskError,
         state_machine::image,
-        system_state::{Reserved, activities::WAITER_LEVEL, is_reserved},
+        system_state::{Reserved, activities::WAITER_LEVEL, is_reserved, section_level},
     },
     runtime::{actor::detached, mailbox::EntityRegistry, node_context::NodeContext},
     services::schemas::StoredSchemas,
@@ -167,6 +167,10 @@ impl Preparer {
         let item = Item { seq, ahead: *ahead, at, version, bytes, event: None };
         let snapshot = item.to_snapshot(entity);
         detached::check(kind, &snapshot).map_err(|why| format!("unusable snapshot: {why}"))?;
+        let sections = image::split(image::generation(&item.bytes).1)?.system;
+        if let Some(level) = sections.iter().filter_map(section_level).max() {
+            self.shared.check_level(level).map_err(|error| error.to_string())?;
+        }
         match (fields.state, self.schemas.state_json(&snapshot)) {
             (Some(json), Ok(state)) if !is_rendering(json, &state) => {
                 return Err(disagreement("state", "snapshot_hex"));
