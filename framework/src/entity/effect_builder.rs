@@ -68,10 +68,10 @@ fn reminder<E: Handle<C>, C: Command>(
     request().unwrap_or_else(SystemRequest::Invalid)
 }
 
-/// Builds the request for a call to an activity.
-fn call<E: Handle<Finished<A>>, A: Command>(input: &A) -> SystemRequest {
+/// Builds the request for a call to an activity, whose result returns as the command `T`.
+pub(super) fn call<E: Handle<T>, T: Command, A: Command>(input: &A) -> SystemRequest {
     let request = || {
-        check_known::<E, Finished<A>>()?;
+        check_known::<E, T>()?;
         let input = Call::for_storage(input).map_err(AskError::Codec)?;
         Ok(SystemRequest::Call { key: None, input })
     };
@@ -98,7 +98,7 @@ macro_rules! parts {
         where
             E: Handle<Finished<A>>,
         {
-            self.effect.requests.push(call::<E, A>(&input));
+            self.effect.requests.push(call::<E, Finished<A>, A>(&input));
             self
         }
 

@@ -93,11 +93,6 @@ impl Caller {
         matches!(self.reply, Some(Reply::Remote(_)))
     }
 
-    /// Returns whether the caller needs the reply. The sender of a delivery does not always.
-    fn wants_reply(&self) -> bool {
-        !self.options.is_tell && self.options.origin.as_ref().is_none_or(|it| it.wants_reply())
-    }
-
     /// Sends an encoded reply to a remote caller, and returns `sent` unless the caller is gone.
     fn send_encoded(&mut self, reply: Result<Bytes, AskError>, sent: Sent) -> Sent {
         if let Some(Reply::Remote(remote)) = self.reply.take() {
@@ -248,7 +243,7 @@ impl<E: Handle<C>, C: Command> Envelope for Delivery<E, C> {
             && self.caller.is_remote()
         {
             self.stage = Stage::Encoded(match encode_reply::<C>(reply) {
-                Err(error) if self.caller.wants_reply() => return Err(error),
+                Err(error) if self.caller.options.wants_reply() => return Err(error),
                 reply => reply.ok(),
             });
         }

@@ -66,6 +66,11 @@ pub(crate) struct Options {
 }
 
 impl Options {
+    /// Returns whether anyone receives the reply. The sender of a delivery does not always.
+    pub(crate) fn wants_reply(&self) -> bool {
+        !self.is_tell && !self.timer && self.origin.as_ref().is_none_or(|it| it.wants_reply())
+    }
+
     /// Returns whether the caller has stopped waiting. A delivery never expires: its sender retries
     /// until it has a reply, and accepts the reply to an earlier attempt.
     pub(crate) fn is_expired(&self, now: Instant) -> bool {

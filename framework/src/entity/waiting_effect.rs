@@ -13,14 +13,14 @@ use crate::{
     codec::command::Command,
     entity::{
         activity_result::Resumed,
-        command_set::check_known,
         context::Context,
         effect::{Continuation, Effect, EffectBuilder, Handle, ReplySource},
+        effect_builder::call,
         erased::DynEntity,
         erased_effect::{ErasedEffect, Lookup},
         error::AskError,
         event_sourced::EventSourced,
-        system_state::{Call, Origin, SystemRequest, activities::Waiter},
+        system_state::{Origin, SystemRequest, activities::Waiter},
     },
 };
 
@@ -35,13 +35,10 @@ impl<E: EventSourced> EffectBuilder<E> {
     where
         E: Handle<Resumed<C, A>>,
     {
-        let input = check_known::<E, Resumed<C, A>>()
-            .and_then(|()| Call::for_storage(&input).map_err(AskError::Codec));
-        let call = |input| SystemRequest::Call { key: None, input };
         let waiter =
             Waiter { command: C::NAME.to_owned(), is_exclusive: true, ..Waiter::default() };
         let requests = &mut self.effect.requests;
-        requests.push(input.map_or_else(SystemRequest::Invalid, call));
+        requests.push(call::<E, Resumed<C, A>, A>(&input));
         requests.push(SystemRequest::Await(Box::new(waiter)));
         Effect { effect: self.effect, reply: ReplySource::Elsewhere }
     }

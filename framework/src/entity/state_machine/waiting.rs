@@ -87,11 +87,6 @@ fn sender(options: &Options) -> Option<Sender> {
     }
 }
 
-/// Returns whether anyone receives the reply to this command.
-fn has_caller(options: &Options) -> bool {
-    !options.is_tell && !options.timer && options.origin.as_ref().is_none_or(|it| it.wants_reply())
-}
-
 fn is_ask(envelope: &dyn Envelope) -> bool {
     !envelope.is_accepted_work() && !envelope.options().is_tell
 }
@@ -129,7 +124,7 @@ impl StateMachine {
         }
         (waiter.sender, waiter.digest) = match &wait.ends {
             Some((_, earlier)) => (earlier.sender.clone(), earlier.digest.clone()),
-            None if !has_caller(options) => (None, None),
+            None if !options.wants_reply() => (None, None),
             None => (sender(options), options.metadata.request_digest().map(str::to_owned)),
         };
         waiter.metadata.clone_from(self.context.metadata.entries());
@@ -143,7 +138,7 @@ impl StateMachine {
         mut envelope: BoxEnvelope,
     ) -> Option<BoxEnvelope> {
         let Some(number) = wait.next else { return Some(envelope) };
-        if !has_caller(envelope.options()) {
+        if !envelope.options().wants_reply() {
             envelope.repeat(None);
             return Some(envelope);
         }

@@ -284,6 +284,38 @@ macro_rules! replica_methods {
 }
 pub(crate) use replica_methods;
 
+/// Implements `inner` and the required methods of [`Journal`] for a wrapper of the journal `self.0`.
+macro_rules! wrapper_methods {
+    () => {
+        $crate::common::group::replica_methods!();
+
+        fn inner(&self) -> Option<&dyn Journal> {
+            Some(&*self.0)
+        }
+
+        fn claim(&self, shard: ShardId) -> BoxFuture<'static, Result<Term, JournalError>> {
+            self.0.claim(shard)
+        }
+
+        fn submit_with(&self, batch: AppendBatch, ack: Ack, done: AppendDone) {
+            self.0.submit_with(batch, ack, done);
+        }
+
+        fn submit_all(&self, batches: Vec<AppendBatch>, done: AtomicAppendCallback) {
+            self.0.submit_all(batches, done);
+        }
+
+        fn replay(&self, entity: &EntityId, range: ReplayRange) -> RecordChunks {
+            self.0.replay(entity, range)
+        }
+
+        fn head(&self, entity: &EntityId) -> BoxFuture<'static, Result<Head, JournalError>> {
+            self.0.head(entity)
+        }
+    };
+}
+pub(crate) use wrapper_methods;
+
 impl Journal for View {
     replica_methods!();
 

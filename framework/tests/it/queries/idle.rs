@@ -6,7 +6,7 @@ use duractor_journal::follow::{Filter, Pages};
 use futures_util::stream;
 
 use super::*;
-use crate::common::group::replica_methods;
+use crate::common::group::wrapper_methods;
 
 const WRITES: usize = 40;
 
@@ -27,31 +27,7 @@ impl Counting {
 }
 
 impl Journal for Counting {
-    replica_methods!();
-
-    fn inner(&self) -> Option<&dyn Journal> {
-        Some(&*self.0)
-    }
-
-    fn claim(&self, shard: ShardId) -> BoxFuture<'static, Result<Term, JournalError>> {
-        self.0.claim(shard)
-    }
-
-    fn submit_with(&self, batch: AppendBatch, ack: Ack, done: AppendDone) {
-        self.0.submit_with(batch, ack, done);
-    }
-
-    fn submit_all(&self, batches: Vec<AppendBatch>, done: AtomicAppendCallback) {
-        self.0.submit_all(batches, done);
-    }
-
-    fn replay(&self, entity: &EntityId, range: ReplayRange) -> RecordChunks {
-        self.0.replay(entity, range)
-    }
-
-    fn head(&self, entity: &EntityId) -> BoxFuture<'static, Result<Head, JournalError>> {
-        self.0.head(entity)
-    }
+    wrapper_methods!();
 
     fn follow(&self, shard: ShardId, filter: Filter, after: Position) -> Pages {
         let (mut pages, polls) = (self.0.follow(shard, filter, after), self.1.clone());
