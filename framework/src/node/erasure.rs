@@ -26,7 +26,7 @@ impl Node {
     /// and its key can never be used again. The nodes then remove its data from their files; see
     /// [`wait_erased`](Self::wait_erased). Erasing an erased entity only returns its status.
     ///
-    /// The call waits a few seconds for the entity's open transaction and pending deliveries.
+    /// The call waits a few seconds for the entity's open transaction, pending deliveries and calls.
     ///
     /// # Errors
     ///
@@ -48,7 +48,7 @@ impl Node {
         caller::erase(&self.shared, entity, false).await
     }
 
-    /// Like [`erase`](Self::erase), but discards the entity's pending deliveries. Each of them may
+    /// Like [`erase`](Self::erase), but discards pending deliveries and calls. Each of them may
     /// or may not have been executed.
     ///
     /// # Errors

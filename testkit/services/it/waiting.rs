@@ -364,6 +364,16 @@ fn deletion_drops_the_result_and_the_retry_makes_no_call() {
 }
 
 #[test]
+fn erasure_names_the_call_that_prevents_it() {
+    passes(sim().nodes(1), 1, async |world: World| {
+        let account = account(&world, 1, 20_000).await;
+        account.tell(Withdraw { cents: 20_000, shared: false }).unwrap();
+        let error = later(account.erase()).await.unwrap_err();
+        assert_mentions(&error.to_string(), &["1 pending deliveries or calls"]);
+    });
+}
+
+#[test]
 fn command_can_wait_for_several_calls_that_use_the_node() {
     passes(sim(), 1, async |world: World| {
         world.entity::<Account>("b++").add(1).await.unwrap();

@@ -11,7 +11,7 @@ use super::{Problem, ShardProblem};
 pub struct EraseRequest {
     /// Why the entity is erased, for the audit log.
     pub reason: String,
-    /// Whether to discard the entity's pending deliveries, instead of failing if it has any.
+    /// Whether to discard the entity's pending deliveries and calls, instead of failing if it has any.
     pub force: bool,
 }
 

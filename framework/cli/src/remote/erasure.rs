@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Args)]
 #[group(skip)]
 pub(crate) struct Erase {
-    /// Discard the entity's pending deliveries, instead of failing if it has any
+    /// Discard the entity's pending deliveries and calls, instead of failing if it has any
     #[arg(long)]
     force: bool,
     #[command(flatten)]

@@ -81,7 +81,7 @@ pub enum EraseError {
     },
     /// The entity has deliveries or calls that did not complete within a few seconds, and would be lost.
     #[error(
-        "{entity} has {count} pending deliveries; retry when they have completed, or force the erasure to discard them"
+        "{entity} has {count} pending deliveries or calls to activities; retry when they have completed, or force the erasure to discard them"
     )]
     PendingDeliveries {
         /// The entity.

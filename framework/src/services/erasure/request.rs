@@ -163,8 +163,8 @@ async fn erase(
     status(service, erasure).await
 }
 
-/// Commits an erasure once the entity has no open transaction and no pending delivery. Returns the
-/// refusal if that takes too long.
+/// Commits an erasure once the entity has no open transaction, pending delivery or call. Returns
+/// the refusal if that takes too long.
 async fn commit_when_free(
     service: &Erasures,
     target: (ShardId, &EntityId),
