@@ -13,6 +13,7 @@ pages! {
     Entities: "guides/entities.md",
     SendingCommands: "guides/sending-commands.md",
     Evolution: "guides/evolution.md",
+    DeployingChanges: "guides/deploying-changes.md",
     Messages: "guides/messages.md",
     Activities: "guides/activities.md",
     Waiting: "guides/waiting.md",
