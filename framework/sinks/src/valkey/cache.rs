@@ -42,6 +42,8 @@ pub(super) struct Memory {
     pub(super) position: u64,
     /// The active version, as it last read or set it.
     pub(super) seen_active: u32,
+    /// Whether the server may have an erasure that not every replica has confirmed.
+    pub(super) has_unconfirmed_erasure: bool,
 }
 
 /// How many keys the server examines in one step of a scan.

@@ -9,7 +9,7 @@ use redis::{
 };
 use tokio::{sync::Mutex, time::timeout};
 
-use super::sentinel::{Sentinels, open};
+use super::sentinel::{Confirmation, Sentinels, open};
 use crate::ConfigError;
 
 /// The reason that a cache could not be read. It never contains a password.
@@ -92,11 +92,14 @@ impl Valkey {
     /// The host in the server's URL is then the name under which the sentinels monitor the primary,
     /// and its port is ignored. Each sentinel's URL has that sentinel's own credentials. One with
     /// `rediss://` uses the server's [certificates](Self::with_certificates). The server must allow
-    /// `ROLE` and `WAIT`.
+    /// `ROLE` and `WAIT`, and each sentinel the subcommands `GET-MASTER-ADDR-BY-NAME`, `REPLICAS`
+    /// and `SENTINELS`.
     ///
     /// A failover can lose the newest writes. The positions are lost with them, so the workers
-    /// repeat those events. Deletions of events and erasures wait until a replica has the writes.
-    /// If the only replica hangs, the cache is therefore stale until the primary disconnects it.
+    /// repeat those events. Deletions of events wait until one replica has the writes, and erasures
+    /// until every replica has them that Sentinel does not list as down. The cache is stale during
+    /// that wait. A replica that was down during an erasure still has the entry, until it has
+    /// synchronized again.
     ///
     /// # Errors
     ///
@@ -142,16 +145,18 @@ impl Valkey {
         self.sentinels.is_some()
     }
 
-    /// Runs a script that returns whether it has written. With Sentinel, also waits until a replica
-    /// has that write, and therefore all earlier ones.
+    /// Runs a script that returns whether it has written. With Sentinel, also waits until replicas
+    /// have that write, and therefore all earlier ones.
     pub(super) async fn invoke_replicated(
         &self,
         script: &ScriptInvocation<'_>,
+        wanted: Confirmation,
     ) -> Result<bool, CacheError> {
         let Some(sentinels) = &self.sentinels else { return self.invoke(script).await };
-        let send = |mut to| async move {
+        let send = |to| async move {
+            let (mut to, needed) = sentinels.prepare_write(to, wanted).await?;
             let is_written: bool = script.invoke_async(&mut to).await?;
-            sentinels.replicate(&mut to, self.timeout / 2).await.map(|()| is_written)
+            sentinels.replicate(&mut to, needed, self.timeout / 2).await.map(|()| is_written)
         };
         let written = self.request_on(&self.waiting, send).await;
         if written != Ok(true) {

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::PoisonError};
 
 use duractor::{
-    AskError, Batch, Change, EntityId, EventQuery, EventSourced, Position, ProjectionSpec,
+    Action, AskError, Batch, Change, EntityId, EventQuery, EventSourced, Position, ProjectionSpec,
     QueryError, Resume, Seq, Sink, SinkError, Tenant, Worker,
 };
 use futures_util::future::try_join_all;
@@ -13,6 +13,7 @@ use super::{
     cache::{Memory, StateCache},
     fold::{Entry, Folded, fold},
     scripts::{ACTIVATE, CLAIM, CLEAR, WRITE},
+    sentinel::Confirmation,
 };
 
 /// How many states a worker reads from the journal at once.
@@ -48,8 +49,9 @@ impl<E: EventSourced> StateCache<E> {
         &self,
         script: &ScriptInvocation<'_>,
         worker: &Worker,
+        wanted: Confirmation,
     ) -> Result<(), SinkError> {
-        let is_written = self.server.invoke_replicated(script).await?;
+        let is_written = self.server.invoke_replicated(script, wanted).await?;
         is_written.then_some(()).ok_or_else(|| self.fenced(worker))
     }
 
@@ -81,7 +83,11 @@ impl<E: EventSourced> StateCache<E> {
         claim.arg((token(worker), self.own_if_active(worker)));
         let claimed: Option<(u64, u64)> = self.server.invoke(&claim).await?;
         let (number, position) = claimed.ok_or_else(|| self.fenced(worker))?;
-        self.memory(worker, |it| (it.claim, it.position) = (number, position));
+        self.memory(worker, |it| {
+            // The contents of another worker's batches are unknown.
+            it.has_unconfirmed_erasure |= position > it.position;
+            (it.claim, it.position) = (number, position);
+        });
         Ok(Position::from_u64(position))
     }
 
@@ -137,6 +143,8 @@ impl<E: EventSourced> Sink<E::Event> for StateCache<E> {
             })?;
             write.key(self.keys.entry(version, entity)).arg((seq.0, json.unwrap_or_default()));
         }
+        let erases = batch.changes.iter().any(|change| matches!(change.action, Action::Erased));
+        self.memory(worker, |it| it.has_unconfirmed_erasure |= erases);
         self.write(&write, worker).await?;
         self.memory(worker, |it| it.position = batch.through.to_u64());
         Ok(())
@@ -149,8 +157,11 @@ impl<E: EventSourced> Sink<E::Event> for StateCache<E> {
         if !self.server.can_fail_over() {
             return Ok(());
         }
-        let position = self.memory(worker, |it| it.position);
-        self.write_replicated(&self.advance(worker, position, position), worker).await
+        let Memory { position, has_unconfirmed_erasure, .. } = self.memory(worker, |it| *it);
+        let wanted = if has_unconfirmed_erasure { Confirmation::All } else { Confirmation::One };
+        self.write_replicated(&self.advance(worker, position, position), worker, wanted).await?;
+        self.memory(worker, |it| it.has_unconfirmed_erasure = false);
+        Ok(())
     }
 
     async fn reset(&self, worker: &Worker) -> Result<(), SinkError> {
@@ -170,7 +181,7 @@ impl<E: EventSourced> Sink<E::Event> for StateCache<E> {
         let seen = self.memory(worker, |it| it.seen_active);
         let mut activate = ACTIVATE.key((self.position_key(worker), self.keys.active()));
         activate.arg((token(worker), worker.version(), seen));
-        self.write_replicated(&activate, worker).await?;
+        self.write_replicated(&activate, worker, Confirmation::One).await?;
         self.memory(worker, |it| it.seen_active = worker.version());
         Ok(())
     }
