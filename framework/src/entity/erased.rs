@@ -30,6 +30,9 @@ pub(crate) type BoxState = Box<dyn DynState>;
 pub(crate) trait DynEntity: Any + Send + Sync {
     fn kind(&self) -> &'static str;
 
+    /// See [`EventSourced::METADATA_SCOPE`].
+    fn metadata_scope(&self) -> Option<(&'static str, &'static [&'static str])>;
+
     fn settings(&self) -> EntitySettings;
 
     fn event_schemas(&self) -> &'static [Schema];
@@ -129,6 +132,10 @@ impl dyn DynState {
 impl<E: EventSourced> DynEntity for TypedEntity<E> {
     fn kind(&self) -> &'static str {
         E::KIND
+    }
+
+    fn metadata_scope(&self) -> Option<(&'static str, &'static [&'static str])> {
+        E::METADATA_SCOPE
     }
 
     fn settings(&self) -> EntitySettings {

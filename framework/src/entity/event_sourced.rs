@@ -84,6 +84,11 @@ pub trait EventSourced: Sized + Send + Sync + 'static {
     #[doc(hidden)]
     const REPLY_HISTORY: Option<ReplyHistory> = None;
 
+    /// The name of the event whose metadata all later deliveries, calls and reminders inherit, and
+    /// the names of the events that end this. Only workflows use this.
+    #[doc(hidden)]
+    const METADATA_SCOPE: Option<(&'static str, &'static [&'static str])> = None;
+
     /// Returns the reason to quarantine an entity that has recovered this state. Only workflows use
     /// this.
     #[doc(hidden)]

@@ -20,13 +20,14 @@ const REQUEST_DIGEST: &str = "duractor.request";
 /// The length of a request's digest, which is hexadecimal.
 pub(crate) const DIGEST_BYTES: usize = 32;
 
-type Entries = BTreeMap<String, String>;
+/// The stored form of metadata.
+pub(crate) type Entries = BTreeMap<String, String>;
 
 /// Text that travels with a command, such as a correlation id and a trace context. Cheap to clone.
 ///
 /// Attach it with [`Ask::metadata`](crate::Ask::metadata). The handler finds it in its
 /// [`Context`](crate::Context), it is stored with each of the command's events, and the command's
-/// deliveries inherit it.
+/// deliveries and calls inherit it.
 ///
 /// # Examples
 ///

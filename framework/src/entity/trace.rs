@@ -124,9 +124,9 @@ fn is_member(member: &str) -> bool {
 ///
 /// With a tracer, a command that has no trace context takes that of the sender's current span. A
 /// command that has one is handled in a span of its own, at `info` level with the target
-/// `duractor::trace`, which lasts until the reply is sent. Its events and deliveries then refer to
-/// that span. Commands outside any trace get no span. A node without a tracer passes trace contexts
-/// on unchanged.
+/// `duractor::trace`, which lasts until the reply is sent. Its events, deliveries and calls then
+/// refer to that span, and each attempt of a call has a span too. Commands outside any trace get no
+/// span. A node without a tracer passes trace contexts on unchanged.
 ///
 /// Both methods are called on the path of a command, so they must not block.
 pub trait Tracer: Send + Sync + 'static {

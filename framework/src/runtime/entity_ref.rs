@@ -427,7 +427,8 @@ macro_rules! ask_options {
 
         /// Attaches metadata, such as a correlation id or a trace context, and replaces any that
         /// was attached before. The handler can read it, it is stored with the command's events,
-        /// and the command's deliveries inherit it.
+        /// and the command's deliveries and calls inherit it. So do all steps of a workflow that
+        /// it starts.
         ///
         /// Besides the trace context, it can have 16 entries and 1,024 bytes, with printable ASCII
         /// keys of up to 64 bytes and values of up to 255. A `tracestate` keeps the members that
@@ -435,10 +436,11 @@ macro_rules! ask_options {
         ///
         /// It does not identify the command: a duplicate request gets the original reply, whatever
         /// its metadata. It is dropped if it passes through a node of a release without metadata,
-        /// and histories from other nodes lack it while such a node is connected. A pending
-        /// delivery or prepared transaction loses it if the entity recovers from a snapshot that
-        /// was taken meanwhile. Timers, reminders and schedules have none, and `tell`, `send` and
-        /// side effects pass on only the current span's trace context, if the node has a tracer.
+        /// and histories from other nodes lack it while such a node is connected. Pending
+        /// work and running workflows can lose it if the entity recovers from a snapshot, but only
+        /// if the entity deletes events or was once deleted, or the cluster is below level 9.
+        /// Timers, reminders and schedules have none, and `tell`, `send`, side effects and
+        /// activities pass on only the current span's trace context, if the node has a tracer.
         pub fn metadata(mut self, metadata: Metadata) -> Self {
             self.options.metadata = metadata;
             self

@@ -67,6 +67,7 @@ mod suspend;
 mod tell_order;
 mod tenants;
 mod tls_provider;
+mod traces;
 mod transactions;
 mod undecodable;
 mod untagged;

@@ -1,7 +1,6 @@
 //! Metadata and trace contexts on commands, events and deliveries.
 
-use duractor::{Metadata, TraceContext, Tracer};
-use tracing::{Instrument, Span};
+use duractor::{Metadata, TraceContext};
 
 use crate::common::*;
 
@@ -165,46 +164,4 @@ async fn projections_read_each_events_metadata() {
     for metadata in sent {
         assert_eq!(timeout(secs(60), projected.recv()).await, Ok(Some(metadata)));
     }
-}
-
-/// A tracer that numbers the spans of one trace, and records each one's parent.
-#[derive(Clone, Default)]
-struct Numbering(Arc<Mutex<Spans>>);
-
-#[derive(Default)]
-struct Spans {
-    numbers: BTreeMap<u64, u64>,
-    parents: Vec<u64>,
-}
-
-impl Tracer for Numbering {
-    fn context(&self, span: &Span) -> Option<TraceContext> {
-        let number = *self.0.lock().unwrap().numbers.get(&span.id()?.into_u64())?;
-        TraceContext::new(7, number, true)
-    }
-
-    fn set_parent(&self, span: &Span, parent: &TraceContext) {
-        let Spans { numbers, parents } = &mut *self.0.lock().unwrap();
-        parents.push(parent.span_id());
-        numbers.insert(span.id().unwrap().into_u64(), parents.len() as u64);
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn tracer_links_request_command_delivery_and_outcome() {
-    let _subscriber = tracing::subscriber::set_default(tracing_subscriber::registry());
-    let tracer = Numbering::default();
-    let builder = World::new().builder().register(Log).register(Sink).tracer(tracer.clone());
-    let node = builder.start().await.unwrap();
-    let request = tracing::info_span!("request");
-    tracer.set_parent(&request, &TraceContext::new(7, 99, true).unwrap());
-    let log = node.entity::<Log>("a").unwrap();
-    async { log.ask(Pass("b".into())).await.unwrap() }.instrument(request).await;
-
-    let spans = |all: Vec<Metadata>| -> Vec<_> {
-        all.iter().map(|metadata| metadata.trace().unwrap().span_id()).collect()
-    };
-    assert_eq!(spans(stored::<Log>(&node, "a", 2).await), [2, 4]);
-    assert_eq!(spans(stored::<Sink>(&node, "b", 1).await), [3]);
-    assert_eq!(tracer.0.lock().unwrap().parents, [99, 1, 2, 2]);
 }

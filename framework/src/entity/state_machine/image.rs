@@ -27,12 +27,22 @@ const PLAIN: u8 = 1;
 const WITH_META: u8 = 2;
 const WITH_GENERATION: u8 = 3;
 
-/// Encodes a snapshot of an encoded state.
+/// Encodes a snapshot of an encoded state, without the metadata of pending work.
 pub(crate) fn encode(
     generation: Generation,
     state: &[u8],
     window: &DedupWindow,
     meta: &SystemState,
+) -> Result<Bytes, String> {
+    encode_with(generation, state, (window, meta), false)
+}
+
+/// Like [`encode`], but can include that metadata.
+pub(super) fn encode_with(
+    generation: Generation,
+    state: &[u8],
+    (window, meta): (&DedupWindow, &SystemState),
+    with_metadata: bool,
 ) -> Result<Bytes, String> {
     let text = |error: postcard::Error| error.to_string();
     let mut out = Vec::new();
@@ -44,7 +54,7 @@ pub(crate) fn encode(
     let replied: Vec<&CompletedRequest> = window.iter().collect();
     out = postcard::to_extend(&replied, out).map_err(text)?;
     if !meta.is_empty() {
-        let packed = meta.pack().map_err(|error| error.to_string())?;
+        let packed = meta.pack(with_metadata).map_err(|error| error.to_string())?;
         out = postcard::to_extend(&packed, out).map_err(text)?;
     }
     Ok([&out, state].concat().into())

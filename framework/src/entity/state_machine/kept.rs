@@ -103,9 +103,7 @@ impl StateMachine {
         }
         let schema = event.schema();
         let mut encoded = NewEvent::new(schema.name, schema.version, payload);
-        if event.inherits() {
-            encoded.metadata.clone_from(self.context.metadata.entries());
-        }
+        encoded.metadata = event.metadata(&self.context.metadata, &self.meta);
         Ok((event, encoded))
     }
 
@@ -161,6 +159,16 @@ impl StateMachine {
                 (whole.0, NewEvent { payload: whole.1.payload, ..done.1 })
             }
             _ => done,
+        }
+    }
+
+    /// Keeps or drops the metadata that the entity's work shares, if this event says so.
+    pub(super) fn share_metadata(&mut self, rules: &Rules, event: &NewEvent) {
+        let Some((first, last)) = rules.entity.metadata_scope() else { return };
+        if *event.name == *first {
+            self.meta.set_shared_metadata(event.metadata.clone());
+        } else if last.contains(&&*event.name) {
+            self.meta.set_shared_metadata(Default::default());
         }
     }
 

@@ -245,6 +245,7 @@ impl StateMachine {
     ) -> Result<(), CodecError> {
         let at = (&*rules.entity, seq);
         let origin = self.observe(rules, event);
+        self.share_metadata(rules, event);
         let NewEvent { name, schema_version, payload, .. } = event;
         self.snapshot_deferred |=
             self.state.replay(name, *schema_version, payload, at, origin.as_ref())?;
@@ -541,9 +542,10 @@ impl StateMachine {
         true
     }
 
-    /// Applies the events, and returns whether a snapshot should be taken. Only a multi-site kind
-    /// needs their `encoded` form.
+    /// Applies the events, and returns whether a snapshot should be taken. Only multi-site kinds
+    /// and workflows need their `encoded` form.
     fn apply(&mut self, rules: &Rules, events: &Events, encoded: &[NewEvent]) -> bool {
+        encoded.iter().for_each(|event| self.share_metadata(rules, event));
         let mut wanted = false;
         for (n, event) in events.iter().enumerate() {
             let origin = encoded.get(n).and_then(|encoded| self.observe(rules, encoded));

@@ -17,7 +17,7 @@
 //! | `timetable` | the index of reminders or calls by their due times |
 //! | `deletion` | whether the entity is deleted |
 //! | `held` | the preparation of an undecided transaction |
-//! | `inherited` | the metadata of deliveries and of that preparation |
+//! | `inherited` | the metadata of deliveries, of calls and of that preparation |
 //!
 //! To store something new, add a variant of [`Reserved`], a component with its [`Section`], and a
 //! [`SystemRequest`] through which a command requests it.
@@ -55,6 +55,7 @@ pub(crate) use self::{
     call::{Call, Then},
     held::{Preparation, StoredEvent},
     inbox::DedupResult,
+    inherited::METADATA_LEVEL,
     requests::{Denied, Origin, SystemRequest, When, WorkItem},
 };
 use crate::{
@@ -153,6 +154,8 @@ enum Section {
     /// Follows `Activities`.
     #[event(name = "waiters")]
     Waiters { waiters: Vec<(u64, Waiter)> },
+    #[event(name = "metadata")]
+    Metadata { inherited: Inherited },
 }
 
 /// An encoded section: its name, version and fields.
@@ -160,7 +163,11 @@ pub(crate) type Packed = (String, u16, Bytes);
 
 /// Returns the cluster level from which a section may be imported, if that is restricted.
 pub(crate) fn section_level((name, ..): &Packed) -> Option<u16> {
-    (name == "waiters").then_some(WAITER_LEVEL)
+    match name.as_str() {
+        "waiters" => Some(WAITER_LEVEL),
+        "metadata" => Some(METADATA_LEVEL),
+        _ => None,
+    }
 }
 
 /// The highest delivery, reminder and call numbers assigned. If these are committed, so are all
@@ -330,7 +337,7 @@ impl SystemState {
     }
 
     /// Encodes the system state for a snapshot.
-    pub(crate) fn pack(&self) -> Result<Vec<Packed>, CodecError> {
+    pub(crate) fn pack(&self, with_metadata: bool) -> Result<Vec<Packed>, CodecError> {
         let Some(parts) = &self.parts else { return Ok(Vec::new()) };
         let Parts { outbox, inbox, reminders, activities, prepared, .. } = &**parts;
         let mut sections = vec![outbox.section(), inbox.section(), reminders.section()];
@@ -342,6 +349,7 @@ impl SystemState {
         let deletion = |LastDeletion { at, marked }| Section::Deletion { at, marked };
         sections.extend(parts.deletion.map(deletion));
         sections.extend(self.clock().map(|clock| Section::Sites { clock: clock.clone() }));
+        sections.extend(with_metadata.then(|| self.metadata_section()).flatten());
         let packed = sections.iter().map(|section| {
             let schema = section.schema();
             Ok((schema.name.to_owned(), schema.version, section.encode()?))
@@ -376,6 +384,7 @@ impl SystemState {
                             parts.activities.add_waiter(number, waiter);
                         }
                     }
+                    Section::Metadata { inherited } => parts.inherited = inherited,
                     Section::Sites { clock } => parts.clock = Some(Box::new(clock)),
                     Section::Deletion { at, marked } => {
                         parts.deletion = Some(LastDeletion { at, marked });

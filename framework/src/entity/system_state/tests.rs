@@ -113,7 +113,15 @@ fn section_encodings_are_stable() {
     activities.failed(7, attempt);
     let calls = "0801070101010101010101010101010101010101430201700308ac0201010165010001";
     let waiters = vec![(7, waiter(Sender::Delivery { from: id("1"), number: 8 }))];
+    let mut traced = SystemState::default();
+    let entries = |value: &str| [("k".into(), value.into())].into();
+    traced.inherit(&deliver(7, "1"), &entries("d"));
+    traced.inherit(&Reserved::Called { number: 8, key: [1; 16], input: call() }, &entries("c"));
+    traced.inherit(&self::prepared(), &entries("p"));
+    traced.set_shared_metadata(entries("s"));
+    let metadata = "010701016b0164010801016b016301016b017001016b0173";
     golden::<Section>(&[
+        (&[traced.metadata_section().unwrap()], "metadata", 1, metadata),
         (&[Section::Waiters { waiters }], "waiters", 1, "01070157010101016b01310801016401016b0176"),
         (&[activities.section()], "activities", 1, calls),
         (&[Section::Sites { clock }], "sites", 1, "0100010900"),
@@ -145,7 +153,7 @@ fn full() -> SystemState {
 #[test]
 fn system_state_round_trips_through_snapshot() {
     let meta = full();
-    let packed = meta.pack().unwrap();
+    let packed = meta.pack(true).unwrap();
     let back = SystemState::unpack(packed.clone()).unwrap();
     assert_eq!(format!("{back:?}"), format!("{meta:?}"));
     let newer = (String::from("from-the-future"), 1, Bytes::new());
@@ -267,12 +275,12 @@ fn recreated_entity_does_not_reuse_numbers() {
 fn preparation_persists_until_decided() {
     let mut meta = full();
     meta.apply(prepared(), Timestamp(3), &settings());
-    let back = SystemState::unpack(meta.pack().unwrap()).unwrap();
+    let back = SystemState::unpack(meta.pack(true).unwrap()).unwrap();
     assert_eq!(back.held(), Some(&held()));
     meta.apply(Reserved::Decided { number: 6, committed: true }, Timestamp(4), &settings());
     assert!(meta.held().is_some(), "a different preparation was decided");
     meta.apply(Reserved::Decided { number: 7, committed: true }, Timestamp(4), &settings());
     assert_eq!((meta.held(), meta.last_held()), (None, 7));
-    let back = SystemState::unpack(meta.pack().unwrap()).unwrap();
+    let back = SystemState::unpack(meta.pack(true).unwrap()).unwrap();
     assert_eq!((back.held(), back.last_held()), (None, 7), "numbers are never reused");
 }

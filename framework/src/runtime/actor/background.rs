@@ -443,8 +443,8 @@ impl Incarnation {
                 let notice = Notice::WorkItem(WorkItem::Reminder(id), WorkOutcome::Failing);
                 mailbox.notice(generation, notice);
             };
-            let work =
-                remind(self.mailbox.clone(), id, name.clone(), reminder.call.clone(), failing);
+            let command = (reminder.call.clone(), core.meta().shared_metadata());
+            let work = remind(self.mailbox.clone(), id, name.clone(), command, failing);
             let task = begin(&self.mailbox, generation, work_item.clone(), work);
             inner.running.insert(work_item, task);
             inner.awaited = Some(id);
@@ -483,6 +483,7 @@ impl Incarnation {
                     mailbox: mailbox.clone(),
                     number,
                     call: call.clone(),
+                    metadata: core.meta().call_metadata(number),
                     control,
                 });
                 let task = begin(&mailbox, self.generation, work_item.clone(), work);

@@ -13,7 +13,6 @@
 mod attempts;
 mod await_ownership;
 mod background;
-mod command_span;
 pub(crate) mod deferred;
 mod deletion;
 pub(crate) mod detached;
@@ -30,6 +29,7 @@ mod replica_state;
 mod rollback;
 mod running;
 mod snapshot;
+pub(crate) mod spans;
 mod stopping;
 mod timers;
 mod txn_lock;

@@ -9,7 +9,7 @@ use duractor_journal::{RequestId, Timestamp};
 use ractor::ActorProcessingErr;
 use tokio::time::Instant;
 
-use super::{Incarnation, command_span};
+use super::{Incarnation, spans};
 use crate::{
     entity::{
         erased_effect::{BoxEnvelope, Ticket},
@@ -122,17 +122,6 @@ impl Incarnation {
         }
         let (name, options) = (envelope.handler_name(), envelope.options());
         let deadline = options.deadline.filter(|_| options.origin.is_none());
-        let mut traced = None;
-        let has_metadata = !envelope.options().metadata.is_empty();
-        if has_metadata {
-            let tracer = self.mailbox.kind.shared.tracer.as_ref();
-            let begun =
-                tracer.and_then(|it| command_span::begin(&**it, &self.mailbox.id, &*envelope));
-            let (span, metadata) = begun.unzip();
-            core.set_metadata(metadata.unwrap_or_else(|| envelope.options().metadata.clone()));
-            traced = span;
-        }
-        let entered = traced.as_ref().map(tracing::Span::enter);
         // The span adds the command to everything logged while it is handled. Nothing is formatted
         // if the span is disabled.
         let span = tracing::debug_span!(
@@ -142,24 +131,35 @@ impl Incarnation {
             command = envelope.name(),
             request = envelope.options().request_id.as_ref().map(RequestId::as_str),
         );
+        let mut traced = None;
+        let has_metadata = !envelope.options().metadata.is_empty();
+        if has_metadata {
+            let tracer = self.mailbox.kind.shared.tracer.as_ref();
+            let begun =
+                tracer.and_then(|it| spans::command(&**it, &self.mailbox.id, &*envelope, &span));
+            let (span, metadata) = begun.unzip();
+            core.set_metadata(metadata.unwrap_or_else(|| envelope.options().metadata.clone()));
+            traced = span;
+        }
+        // Side effects and lookups continue the trace of the innermost span.
+        let inner = traced.as_ref().unwrap_or(&span);
         let (decision, unstashed) = span.in_scope(|| {
             tracing::debug!(target: "duractor::command", "handling");
             let _watched = self.mailbox.watched(Activity::Command(name));
-            core.command(&self.mailbox.kind.rules, wall, envelope)
+            inner.in_scope(|| core.command(&self.mailbox.kind.rules, wall, envelope))
         });
-        drop(entered);
         if has_metadata {
             core.set_metadata(Metadata::new());
         }
-        if let (Some(span), Decision::Held | Decision::Submit(_)) = (traced, &decision) {
-            core.pipeline().keep_open(span);
+        if let (Some(span), Decision::Held | Decision::Submit(_)) = (&traced, &decision) {
+            core.pipeline().keep_open(span.clone());
         }
         if !unstashed.is_empty() {
             self.mailbox.put_back(unstashed.into_iter());
         }
         let is_step = core.is_held() || self.watch.is_some();
         if let Some(lookup) = core.take_lookup() {
-            span.in_scope(|| self.look_up(lookup, name, deadline));
+            inner.in_scope(|| self.look_up(lookup, name, deadline));
         }
         match decision {
             Decision::Held => {}

@@ -66,6 +66,7 @@ pub(crate) struct CallWork {
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) number: u64,
     pub(crate) call: PendingCall,
+    pub(crate) metadata: Metadata,
     pub(crate) control: Arc<CallControl>,
 }
 
@@ -279,7 +280,7 @@ pub(super) async fn remind(
     mailbox: Arc<Mailbox>,
     id: u64,
     name: String,
-    call: Call,
+    command: (Call, Metadata),
     on_failure: impl Fn() + Sync,
 ) -> WorkOutcome {
     if !may_begin(&mailbox).await {
@@ -287,7 +288,7 @@ pub(super) async fn remind(
     }
     tracing::debug!(entity = %mailbox.id, name, "a reminder is due");
     let origin = Origin::Reminder { id, given_up: None };
-    handle(&mailbox, origin, (call, Metadata::new()), Attempts::new(None), &on_failure).await
+    handle(&mailbox, origin, command, Attempts::new(None), &on_failure).await
 }
 
 /// Has the entity handle one of its own commands, retrying until it succeeds or clearly cannot.

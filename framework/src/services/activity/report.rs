@@ -6,7 +6,6 @@ use crate::{
     entity::{
         activity_result::{ActivityFailure, RawResult, finished},
         error::AskError,
-        metadata::Metadata,
         system_state::{
             Origin,
             activities::{REJECTED, Stop},
@@ -57,7 +56,7 @@ fn ending(work: &CallWork) -> Origin {
 
 /// Offers a result until the entity handles or rejects it, or the node stops.
 async fn offer_result(work: &CallWork, result: &RawResult) -> Result<(), AskError> {
-    let CallWork { mailbox, call, .. } = work;
+    let CallWork { mailbox, call, metadata, .. } = work;
     if !call.wants_result {
         record_completion(mailbox, ending(work)).await;
         return Ok(());
@@ -65,9 +64,8 @@ async fn offer_result(work: &CallWork, result: &RawResult) -> Result<(), AskErro
     let waiter = call.waiter.as_deref();
     let command = finished(&call.input, result, waiter.map(|it| &*it.command));
     let command = command.map_err(AskError::Codec)?;
-    let metadata = waiter.map(|it| Metadata::stored(it.metadata.clone())).unwrap_or_default();
     let mut backoff = BACKOFF;
-    while let Err(error) = offer(mailbox, &ending(work), &command, &metadata).await {
+    while let Err(error) = offer(mailbox, &ending(work), &command, metadata).await {
         if mailbox.kind.shared.closed_error().is_some() {
             break;
         }

@@ -7,6 +7,7 @@ use std::{
 };
 
 use tokio::time::timeout;
+use tracing::{Instrument, Span};
 
 use super::{
     Runners,
@@ -24,7 +25,10 @@ use crate::{
         },
     },
     runtime::{
-        actor::work::{CallWork, may_begin, record_completion},
+        actor::{
+            spans,
+            work::{CallWork, may_begin, record_completion},
+        },
         mailbox::WorkOutcome,
     },
 };
@@ -90,14 +94,18 @@ async fn execute(runner: &Runner, work: &CallWork) -> WorkOutcome {
 /// Runs the function. Returns the call's result or the error after which it must be retried, or
 /// `None` if the attempt has stopped for a shutdown.
 async fn attempt(runner: &Runner, work: &CallWork) -> Option<Result<RawResult, String>> {
-    let CallWork { mailbox, call, control, .. } = work;
+    let CallWork { mailbox, call, metadata, control, .. } = work;
     let number = call.failures.saturating_add(1);
     let mut key = call.key;
     key[0] ^= if planted!(KeyPerAttempt) { number as u8 } else { 0 };
     let (entity, signals) = (mailbox.id.clone(), Arc::new(Signals::default()));
     let node = mailbox.kind.shared.node.clone();
     let attempt = Attempt { entity, key: uuid(key), number, signals: signals.clone(), node };
-    let error = match runner.attempt(&call.input, attempt, control).await {
+    let (tracer, name) = (mailbox.kind.shared.tracer.as_deref(), &*call.input.command);
+    let span = tracer.and_then(|it| spans::attempt(it, &mailbox.id, metadata, (name, number)));
+    let span = span.unwrap_or_else(Span::none);
+    let attempted = runner.attempt(&call.input, attempt, control).instrument(span.clone()).await;
+    let error = match attempted.inspect_err(|error| spans::fail(&span, &error.text)) {
         Ok(result) => return Some(Ok(result)),
         Err(ActivityError { text, is_final: true }) => {
             return Some(Ok(Err(ActivityFailure::Rejected(text))));

@@ -57,6 +57,8 @@ impl<W: Workflow> EventSourced for Run<W> {
         output: W::NAME,
         cleared_by: &["finished", "terminated", "continued"],
     });
+    const METADATA_SCOPE: Option<(&'static str, &'static [&'static str])> =
+        Some(("started", &["finished", "terminated"]));
 
     fn apply(history: &mut History, record: &Record) {
         history.apply(record);

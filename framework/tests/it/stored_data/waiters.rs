@@ -1,15 +1,16 @@
-//! Tests that commands which wait for calls, as cluster level 9 stores them, keep opening.
+//! Tests that commands which wait for calls, and the metadata of calls, keep opening as cluster
+//! level 9 stores them.
 
 use std::{fs, future::pending, path::Path};
 
 use duractor::{
-    RequestId,
-    activity::{ActivityError, ActivitySettings, Attempt, Resumed},
+    Metadata, RequestId,
+    activity::{ActivityError, ActivitySettings, Attempt, Finished, Resumed},
     prelude::*,
 };
 use futures_util::future::{Either, ready};
 
-use super::{app::TIMEOUT, archive};
+use super::{app::TIMEOUT, archive, until};
 
 /// The first account waits in a snapshot, and the second in its events.
 const KEYS: [&str; 2] = ["snapshot", "events"];
@@ -42,6 +43,16 @@ impl Teller {
     fn cleared(clear: Resumed<Withdraw, Clear>) -> Effect<Self, u64> {
         Self::persist(Withdrawn(clear.input.0)).reply(|total| *total)
     }
+
+    #[command]
+    fn audit() -> Effect<Self, ()> {
+        Self::persist(Withdrawn(0)).call(Clear(1)).no_reply()
+    }
+
+    #[handle]
+    fn audited(_: Finished<Clear>) -> Effect<Self, ()> {
+        Self::persist(Withdrawn(1)).no_reply()
+    }
 }
 
 async fn start(root: &Path, clears: bool) -> Node {
@@ -71,12 +82,37 @@ pub(super) async fn write(root: &Path) {
     node.shutdown().await;
 }
 
-#[tokio::test]
-async fn retry_gets_the_reply_of_a_stored_wait() {
+pub(super) async fn write_metadata(root: &Path) {
+    let node = start(root, false).await;
+    let metadata = Metadata::new().with("user", "ada").unwrap();
+    node.entity::<Teller>("a").unwrap().audit().metadata(metadata).await.unwrap();
+    node.shutdown().await;
+}
+
+async fn open(file: &str) -> (tempfile::TempDir, Node) {
     let (root, dir) = (tempfile::tempdir().unwrap(), env!("CARGO_MANIFEST_DIR"));
-    let fixture = fs::read(Path::new(dir).join("it/stored_data/waiters.bin")).unwrap();
+    let fixture = fs::read(Path::new(dir).join("it/stored_data").join(file)).unwrap();
     archive::unpack(&fixture, root.path());
     let node = start(root.path(), true).await;
+    (root, node)
+}
+
+#[tokio::test]
+async fn result_gets_the_metadata_from_a_stored_snapshot() {
+    let (_root, node) = open("metadata.bin").await;
+    let teller = node.entity::<Teller>("a").unwrap();
+    let snapshot = node.covering_snapshot(teller.id(), duractor::Seq(2)).await.unwrap();
+    assert!(snapshot.is_some());
+    until("the call has ended", async || teller.pending_work().await.unwrap().calls.is_empty())
+        .await;
+    let events = teller.history_with_metadata(duractor::Seq(3), 1).await.unwrap();
+    assert_eq!(events[0].1.get("user"), Some("ada"));
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn retry_gets_the_reply_of_a_stored_wait() {
+    let (_root, node) = open("waiters.bin").await;
     for (fee, key) in KEYS.into_iter().enumerate() {
         let id = duractor::EntityId::new(Teller::KIND, key).unwrap();
         let snapshot = node.covering_snapshot(&id, duractor::Seq(1)).await.unwrap();

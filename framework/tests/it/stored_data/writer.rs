@@ -34,6 +34,7 @@ async fn write_fixture() {
     save(format!("{prefix}-witness.bin"), pairs::write_witness).await;
     save(format!("{prefix}-coordinators.bin"), coordinators::write).await;
     save(format!("{prefix}-waiters.bin"), waiters::write).await;
+    save(format!("{prefix}-metadata.bin"), waiters::write_metadata).await;
 }
 
 /// Writes a fixture, unless its file has contents already.
