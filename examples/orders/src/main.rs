@@ -117,8 +117,10 @@ async fn main() -> ExitCode {
     let log = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
     // Otherwise, failing to write a log line, as on a full disk, panics at the logging call.
     let log = log.with_ansi(std::io::stderr().is_terminal()).log_internal_errors(false);
-    let subscriber = tracing_subscriber::registry().with(duractor_admin::log_filter(LOG));
-    let subscriber = subscriber.with(duractor_admin::log_recorder()).with(log);
+    // The filter applies only to these layers, so that the log level does not affect the traces.
+    let log = log.and_then(duractor_admin::log_recorder());
+    let log = log.with_filter(duractor_admin::log_filter(LOG));
+    let subscriber = tracing_subscriber::registry().with(log);
     #[cfg(feature = "otlp")]
     let export = match orders::otlp::Export::from_environment() {
         Ok(export) => export,

@@ -23,8 +23,8 @@ use crate::counter::{Counter, CounterCommands};
 #[tokio::main]
 async fn main() -> ExitCode {
     let filter = duractor_admin::log_filter("info,openraft=error,ractor_cluster=error");
-    let recorder = duractor_admin::log_recorder();
-    tracing_subscriber::registry().with(filter).with(recorder).with(fmt::layer()).init();
+    let log = fmt::layer().and_then(duractor_admin::log_recorder()).with_filter(filter);
+    tracing_subscriber::registry().with(log).init();
     if let Err(error) = serve().await {
         eprintln!("error: {error}");
         return ExitCode::FAILURE;

@@ -59,6 +59,8 @@ async fn one_trace_covers_request_command_and_delivery() {
     let dir = tempfile::tempdir().unwrap();
     let mut server = process::orders(&["serve", "--listen=127.0.0.1:0", "--data"]);
     server.arg(dir.path()).env_clear().stderr(Stdio::null());
+    // The log level must not affect the traces.
+    server.env("RUST_LOG", "warn");
     server.envs([("OTEL_EXPORTER_OTLP_ENDPOINT", &*endpoint), ("OTEL_BSP_SCHEDULE_DELAY", "50")]);
     let (mut server, url) = timeout(WAIT_TIMEOUT, process::launch(&mut server)).await.unwrap();
 
