@@ -10,14 +10,14 @@ static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
 /// Returns a filter that operators can change while the process runs. It starts as `RUST_LOG`, or
 /// as `default` if that is unset or invalid. Only the first filter of a process can be changed.
 ///
+/// Attach it to the log's layers, as below. As a layer of its own, it would filter for all layers,
+/// so that the level `warn` would also end the export of traces.
+///
 /// ```
 /// use tracing_subscriber::prelude::*;
 ///
-/// tracing_subscriber::registry()
-///     .with(duractor_admin::log_filter("info"))
-///     .with(duractor_admin::log_recorder())
-///     .with(tracing_subscriber::fmt::layer())
-///     .init();
+/// let log = tracing_subscriber::fmt::layer().and_then(duractor_admin::log_recorder());
+/// tracing_subscriber::registry().with(log.with_filter(duractor_admin::log_filter("info"))).init();
 /// ```
 #[must_use]
 pub fn log_filter(default: &str) -> reload::Layer<EnvFilter, Registry> {

@@ -53,12 +53,26 @@ async fn probes_answer_from_before_the_start_until_the_shutdown() {
 
 #[tokio::test]
 async fn log_filter_changes_unless_it_is_misspelled() {
+    use tracing_subscriber::{filter::LevelFilter, fmt, layer::Identity, prelude::*, registry};
+
     let (served, path) = (standalone(&[], |node| node).await, "/api/v1/cluster/log-level");
     let set = async |filter: &str| served.post(path, json!({ "filter": filter })).await;
     assert!(set("debug").await.body["message"].as_str().unwrap().contains("log_filter"));
-    let _layer = duractor_admin::log_filter("info");
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let logged = fmt::layer().with_writer(Arc::new(log.reopen().unwrap()));
+    let logged = logged.with_filter(duractor_admin::log_filter("info"));
+    let exported = Identity::new().with_filter(LevelFilter::INFO);
+    let subscriber = tracing::Dispatch::new(registry().with(logged).with(exported));
     assert_eq!(set("warn, duractor=debug").await.status, 200);
     assert_eq!(set("degub").await.status, 400);
     assert_eq!(served.get(path).await["nodes"][0]["filter"], "duractor=debug,warn");
+    // The new filter applies to the log, and not to the layer beside it.
+    tracing::dispatcher::with_default(&subscriber, || {
+        tracing::info!(target: "app", "hidden");
+        tracing::debug!(target: "duractor", "shown");
+        assert!(!tracing::info_span!(target: "app", "exported").is_disabled());
+    });
+    let log = std::fs::read_to_string(log.path()).unwrap();
+    assert!(log.contains("shown") && !log.contains("hidden"), "{log}");
     served.node.shutdown().await;
 }
