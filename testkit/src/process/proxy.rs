@@ -1,4 +1,4 @@
-//! A TCP proxy between the nodes, in which each direction can be cut and healed.
+//! A TCP proxy between the nodes, in which each direction can be cut, slowed and healed.
 //!
 //! Each ordered pair of nodes has its own port. Nodes that advertise their addresses are instead
 //! reached through one shared port each, and the operating system identifies the source of a
@@ -7,7 +7,7 @@
 //! A cut loses no data, because TCP would retransmit it. Bytes wait in front of the cut. With
 //! [`Cut::Reset`], the connections between the two nodes are also closed and new ones are rejected.
 
-use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc};
+use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration};
 
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -17,6 +17,7 @@ use tokio::{
     },
     sync::Notify,
     task::{JoinHandle, JoinSet},
+    time::{Instant, sleep_until},
 };
 
 use super::whose;
@@ -24,6 +25,8 @@ use crate::simulator::lock::Lock;
 
 /// Maximum bytes in flight in one direction of a connection, excluding kernel buffers.
 const CHUNK: usize = 64 << 10;
+/// The bytes that a connection sends per turn while it shares a limited bandwidth.
+const LIMITED_CHUNK: usize = 4 << 10;
 
 /// How a direction is cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,6 +49,21 @@ struct State {
     /// Reset counter for each pair of nodes, lower number first. A connection ends when its counter
     /// changes.
     ended: BTreeMap<Direction, u64>,
+    /// Each limited node's bytes per second, and until when its sending and receiving are busy.
+    limits: BTreeMap<u32, (u64, [Instant; 2])>,
+}
+
+impl State {
+    /// Charges bytes to the limits of both ends. Returns when they have passed, if there is a limit.
+    fn transmit(&mut self, (from, to): Direction, bytes: usize) -> Option<Instant> {
+        let charge = |(side, node): (usize, u32)| {
+            let (rate, busy) = self.limits.get_mut(&node)?;
+            let time = Duration::from_secs_f64(bytes as f64 / *rate as f64);
+            busy[side] = busy[side].max(Instant::now()) + time;
+            Some(busy[side])
+        };
+        [from, to].into_iter().enumerate().filter_map(charge).max()
+    }
 }
 
 #[derive(Default)]
@@ -121,9 +139,18 @@ impl Proxy {
         });
     }
 
-    /// Removes all cuts.
+    /// Limits the bandwidth that all connections of a node share, in each direction.
+    pub fn limit_bandwidth(&self, node: u32, bytes_per_s: u64) {
+        let limit = (bytes_per_s.max(1), [Instant::now(); 2]);
+        self.shared.change(|state| state.limits.insert(node, limit));
+    }
+
+    /// Removes all cuts and limits.
     pub fn heal(&self) {
-        self.shared.change(|state| state.cuts.clear());
+        self.shared.change(|state| {
+            state.cuts.clear();
+            state.limits.clear();
+        });
     }
 }
 
@@ -223,8 +250,13 @@ async fn pump(
     shared: &ProxyContext,
 ) {
     let mut chunk = vec![0; CHUNK];
-    while let Ok(bytes @ 1..) = read.read(&mut chunk).await {
+    let size = |state: &State| if state.limits.is_empty() { CHUNK } else { LIMITED_CHUNK };
+    while let Ok(bytes @ 1..) = read.read(&mut chunk[..shared.with_state(size)]).await {
         shared.until(|state| !state.cuts.contains_key(&direction)).await;
+        let passed = shared.state.lock().transmit(direction, bytes);
+        if let Some(passed) = passed {
+            sleep_until(passed).await;
+        }
         if write.write_all(&chunk[..bytes]).await.is_err() {
             return;
         }
@@ -233,8 +265,6 @@ async fn pump(
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use tokio::time::timeout;
 
     use super::*;

@@ -542,6 +542,17 @@ impl World {
         self.inner.machines.net.slow(self.id(from), self.id(to), delay, 0);
     }
 
+    /// Limits the bandwidth from one node to another, until [`heal`](Self::heal). Each lane of the
+    /// link has this rate.
+    pub fn limit_bandwidth(&self, from: u32, to: u32, bytes_per_s: u64) {
+        self.inner.fault("slow_link");
+        self.inner.log_step(57, || {
+            format!("the link from node {from} to {to} carries {bytes_per_s} bytes per second")
+        });
+        let (delay, ns_per_byte) = (Duration::from_millis(1), 1_000_000_000 / bytes_per_s.max(1));
+        self.inner.machines.net.slow(self.id(from), self.id(to), delay, ns_per_byte);
+    }
+
     /// Stops all traffic between a node and the others for a while, as if its machine were paused.
     /// The node's own tasks keep running, including its calls to an [`Endpoint`](super::Endpoint).
     pub fn freeze(&self, node: u32, time: Duration) {

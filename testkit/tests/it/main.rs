@@ -29,6 +29,7 @@ mod seeds;
 mod sim;
 mod skipping;
 mod slow;
+mod slow_links;
 mod stage;
 mod tools;
 #[path = "../../src/bin/sim/what.rs"]

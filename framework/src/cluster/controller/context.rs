@@ -40,6 +40,7 @@ use crate::{
         },
         planner::{
             balance_status::BalanceStatus,
+            health::Measurements,
             moves::RunningStep,
             reachability::{complement, reached},
             redundancy::{Replica, broken, lagging},
@@ -146,6 +147,8 @@ pub(crate) struct ClusterContext {
     about: Mutex<BTreeMap<Member, (MemberReport, Instant)>>,
     /// Each member's latest [task delay](super::task_delay) in milliseconds, and when it was reported.
     task_delays: Mutex<BTreeMap<Member, (u64, Instant)>>,
+    /// The peers to which each member's [link is slow](super::slow_links), and when it said so.
+    slow_links: Mutex<BTreeMap<Member, (BTreeSet<Member>, Instant)>>,
     /// The impaired replicas in each member's latest report, and when it arrived.
     impaired: Mutex<BTreeMap<Member, (Vec<Replica>, Instant)>>,
     /// The load on each shard, as reported by its leader.
@@ -233,6 +236,7 @@ impl ClusterContext {
             executing: Mutex::default(),
             about: Mutex::default(),
             task_delays: Mutex::default(),
+            slow_links: Mutex::default(),
             impaired: Mutex::default(),
             loads: Mutex::default(),
             leading: Mutex::new(Term(0)),
@@ -427,6 +431,7 @@ impl ClusterContext {
         let groups = self.led();
         let impaired = self.impaired_here();
         let task_delay_ms = lock(&self.task_delays).get(&self.me).map(|(ms, _)| *ms);
+        let slow_links = unexpired(&self.slow_links, Instant::now(), REPORT_TTL).remove(&self.me);
         Message::Report(Report {
             groups,
             about: Some(about),
@@ -435,6 +440,7 @@ impl ClusterContext {
             misses,
             impaired,
             task_delay_ms,
+            slow_links: slow_links.unwrap_or_default(),
         })
     }
 
@@ -442,8 +448,15 @@ impl ClusterContext {
         lock(&self.task_delays).insert(member, (ms, Instant::now()));
     }
 
-    pub(crate) fn task_delays(&self) -> BTreeMap<Member, u64> {
-        unexpired(&self.task_delays, Instant::now(), REPORT_TTL)
+    pub(crate) fn record_slow_links(&self, from: Member, to: BTreeSet<Member>) {
+        lock(&self.slow_links).insert(from, (to, Instant::now()));
+    }
+
+    pub(crate) fn measurements(&self) -> Measurements {
+        Measurements {
+            task_delays_ms: unexpired(&self.task_delays, Instant::now(), REPORT_TTL),
+            slow_links: unexpired(&self.slow_links, Instant::now(), REPORT_TTL),
+        }
     }
 
     /// Returns the voters that are far behind in the groups that this node leads.

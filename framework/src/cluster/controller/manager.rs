@@ -29,6 +29,7 @@ use super::{
     leasing::{self, Candidate},
     lineage_store, mirroring,
     probe::Prober,
+    slow_links::LinkProber,
     split,
     state_store::StateStore,
 };
@@ -106,6 +107,7 @@ pub(crate) struct ManagerState {
     /// Whether this node led shard 0 at the last tick.
     leading: bool,
     prober: Prober,
+    link_prober: LinkProber,
     candidate: Candidate,
     ticking: Arc<AtomicBool>,
     reached: BTreeSet<String>,
@@ -136,6 +138,7 @@ impl Manager {
             offer: None,
             leading: false,
             prober: Prober::default(),
+            link_prober: LinkProber::default(),
             candidate: Candidate::default(),
             ticking,
             reached: BTreeSet::new(),
@@ -200,6 +203,7 @@ impl ManagerState {
         let remembered = self.remember_peers().await.err();
         let what = remembered.map(|error| format!("could not be saved: {error}"));
         self.shared.problem("the members' addresses", what);
+        self.link_prober.look(&self.shared);
         self.report();
         if self.shared.leads() && self.shared.identity().stage == Stage::Member {
             self.lead().await?;
@@ -356,7 +360,7 @@ impl ManagerState {
     fn check_health(&mut self, view: &View) -> BTreeMap<Member, String> {
         let now_ms = self.shared.started.elapsed().as_millis() as u64;
         let state = &self.decider.records.state;
-        let unhealthy = self.health.look(state, view, &self.shared.task_delays(), now_ms);
+        let unhealthy = self.health.look(state, view, &self.shared.measurements(), now_ms);
         for (member, reason) in
             unhealthy.iter().filter(|(member, _)| !view.sick.contains_key(member))
         {

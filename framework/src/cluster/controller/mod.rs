@@ -17,6 +17,7 @@ pub(crate) mod old_copy;
 pub(crate) mod probe;
 pub(crate) mod readiness;
 pub(crate) mod request_handler;
+mod slow_links;
 pub(super) mod split;
 pub(crate) mod state_store;
 pub(crate) mod task_delay;

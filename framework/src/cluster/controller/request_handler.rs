@@ -163,6 +163,7 @@ impl RequestHandler {
                 misses,
                 impaired,
                 task_delay_ms,
+                slow_links,
             }) if known => {
                 if let (Some(about), Some(misses)) = (&mut about, misses) {
                     about.reaches = complement(&shared.state(), from, &misses);
@@ -172,6 +173,7 @@ impl RequestHandler {
                 }
                 shared.reported(from, groups);
                 shared.record_impaired(from, impaired);
+                shared.record_slow_links(from, slow_links);
                 if let Some(ms) = task_delay_ms {
                     shared.record_task_delay(from, ms);
                 }

@@ -1,6 +1,6 @@
 //! Health tracking, which finds the members that should not lead for a while: those that few others
-//! can reach, those whose log is slow or out of disk space, and those whose tasks run late. Pure,
-//! apart from the history that it keeps.
+//! can reach, those whose log is slow or out of disk space, those whose tasks run late, and those
+//! behind a slow link. Pure, apart from the history that it keeps.
 //!
 //! An unhealthy node keeps its replicas and votes. It is harmful only as a leader, because every
 //! commit waits for it. Its leaderships therefore move to other nodes until it has been free of
@@ -14,7 +14,7 @@
 //! If at least half of the members have symptoms at once, none is marked unhealthy. The cause is
 //! then something that they share, or this node's own view, and other leaders would do no better.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use duractor_journal::Member;
 
@@ -39,6 +39,15 @@ const HOLD_MS: u64 = 5_000;
 const RECOVER_MS: u64 = 30_000;
 /// A relapse within this time doubles the recovery time, up to a factor of 16.
 const FORGET_MS: u64 = 3_600_000;
+
+/// The members' recent measurements that the [`View`] lacks.
+#[derive(Debug, Default)]
+pub(crate) struct Measurements {
+    /// How late each member's tasks run.
+    pub(crate) task_delays_ms: BTreeMap<Member, u64>,
+    /// The peers to which each member's link cannot keep up with replication.
+    pub(crate) slow_links: BTreeMap<Member, BTreeSet<Member>>,
+}
 
 /// The health history of all members.
 #[derive(Debug, Default)]
@@ -75,7 +84,7 @@ impl HealthTracker {
         &mut self,
         state: &ClusterState,
         view: &View,
-        task_delays_ms: &BTreeMap<Member, u64>,
+        measured: &Measurements,
         now_ms: u64,
     ) -> BTreeMap<Member, String> {
         let joined: Vec<Member> = state.in_phase(&[Phase::Joined]).collect();
@@ -88,7 +97,7 @@ impl HealthTracker {
         let symptomatic: BTreeMap<Member, String> = joined
             .iter()
             .filter(|member| is_up(member))
-            .filter_map(|member| Some((*member, symptom(view, task_delays_ms, *member)?)))
+            .filter_map(|member| Some((*member, symptom(view, measured, *member)?)))
             .collect();
         let few = |unhealthy: usize| 2 * unhealthy < joined.len();
         let is_minority = few(symptomatic.len());
@@ -129,7 +138,8 @@ impl HealthRecord {
 }
 
 /// Returns a member's current symptom, if any.
-fn symptom(view: &View, task_delays_ms: &BTreeMap<Member, u64>, member: Member) -> Option<String> {
+fn symptom(view: &View, measured: &Measurements, member: Member) -> Option<String> {
+    let Measurements { task_delays_ms, slow_links } = measured;
     let about = view.about.get(&member);
     if about.is_some_and(|about| about.disk_full) {
         return Some("its disk is full".to_owned());
@@ -140,6 +150,9 @@ fn symptom(view: &View, task_delays_ms: &BTreeMap<Member, u64>, member: Member) 
     }
     if is_slowest(view, member, RELATIVE_TASK_DELAY_MS, |it| task_delays_ms.get(&it).copied()) {
         return Some("its tasks run late".to_owned());
+    }
+    if let Some((from, _)) = slow_links.iter().find(|(_, slow)| slow.contains(&member)) {
+        return Some(format!("its link from node {} is too slow for replication", from.node));
     }
     let (reach, miss) = seen(view, member);
     // A single broken link does not show which side is at fault.
@@ -175,7 +188,7 @@ mod tests {
 
     struct Fixture {
         state: ClusterState,
-        task_delays_ms: BTreeMap<Member, u64>,
+        measured: Measurements,
         view: View,
         tracker: HealthTracker,
         now_ms: u64,
@@ -212,7 +225,7 @@ mod tests {
             }
             Self {
                 state,
-                task_delays_ms: BTreeMap::new(),
+                measured: Measurements::default(),
                 view,
                 tracker: HealthTracker::default(),
                 now_ms: 0,
@@ -226,8 +239,7 @@ mod tests {
             let mut unhealthy = BTreeMap::new();
             while self.now_ms < until {
                 self.now_ms += 200;
-                unhealthy =
-                    self.tracker.look(&self.state, &self.view, &self.task_delays_ms, self.now_ms);
+                unhealthy = self.tracker.look(&self.state, &self.view, &self.measured, self.now_ms);
             }
             unhealthy.into_keys().collect()
         }
@@ -275,7 +287,8 @@ mod tests {
     fn tasks_are_late_if_they_are_much_later_than_the_others() {
         let flagged = |task_delays_ms: [u64; 3]| {
             let task_delays_ms = (1..).map(m).zip(task_delays_ms).collect();
-            Fixture { task_delays_ms, ..Fixture::of(3) }.after(6_000)
+            let measured = Measurements { task_delays_ms, ..Measurements::default() };
+            Fixture { measured, ..Fixture::of(3) }.after(6_000)
         };
         assert_eq!(flagged([1, 25, 3]), [m(2)]);
         assert_eq!(flagged([0, 10, 0]), [], "it is fast enough");

@@ -63,9 +63,21 @@ impl RpcClient {
         request: Request,
         wait: Duration,
     ) -> Result<Reply, RejectReason> {
+        self.ask_on(Priority::Control, to, request, wait).await
+    }
+
+    /// Like [`ask`](Self::ask), but the request queues behind the frames of the given lane.
+    pub(crate) async fn ask_on(
+        &self,
+        lane: Priority,
+        to: Member,
+        request: Request,
+        wait: Duration,
+    ) -> Result<Reply, RejectReason> {
         let no_link = || RejectReason::NotNow { reason: format!("there is no link to {to}") };
         let mut call = self.pending.ask(to, usize::MAX).map_err(|_| no_link())?;
-        let sent = self.tell(to, &Message::Ask { id: call.id, request });
+        let frame = encode(&Message::Ask { id: call.id, request });
+        let sent = self.transport.send(to, Channel::Cluster, lane, frame).is_ok();
         let response = if sent { timeout(wait, &mut call.response).await.ok() } else { None };
         match response {
             Some(Ok(reply)) => reply.into_result(),

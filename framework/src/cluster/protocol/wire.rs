@@ -139,6 +139,9 @@ pub(crate) struct Report {
     /// How late the sender's tasks run. Earlier releases do not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) task_delay_ms: Option<u64>,
+    /// The members to which the sender's link cannot keep up with replication.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) slow_links: BTreeSet<Member>,
 }
 
 /// The rebalancing status, as published by the leader of shard 0.
@@ -664,6 +667,7 @@ mod tests {
             Message::Report(Report {
                 groups: vec![group],
                 misses: Some(vec![member]),
+                slow_links: [member].into(),
                 ..Report::default()
             }),
             Message::Overview(Overview {
