@@ -24,5 +24,6 @@ mod prelude;
 mod released;
 mod schemas;
 mod servers;
+mod site_chains;
 mod tenants;
 mod timeline;

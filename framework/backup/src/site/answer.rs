@@ -12,7 +12,7 @@ use futures_util::{FutureExt, future::BoxFuture};
 use serde::Serialize;
 
 use super::{
-    contents,
+    chain, contents,
     context::{Context, term_of},
     erase,
     error::{Result, rejected, unavailable, unrelated},
@@ -94,6 +94,12 @@ fn owner(cx: &Context, shard: ShardId, request: OwnerRequest) -> Reply<'_> {
 
 async fn peer(cx: &Context, message: PeerMessage) -> Result<Bytes> {
     let PeerMessage { to, history, request, extra } = message;
+    // This comes first, because sites whose settings form a cycle never get a role.
+    if let Some(Extra::Chain(readers)) = &extra.0
+        && to == cx.settings().name
+    {
+        chain::answer(cx, readers.clone()).await?;
+    }
     let (_, record) = cx.record()?;
     if to != record.name {
         return Err(rejected(format!(
@@ -113,7 +119,7 @@ async fn peer(cx: &Context, message: PeerMessage) -> Result<Bytes> {
                 None => reply(greet::rival_hello(cx)).await,
             };
         }
-        None => None,
+        Some(Extra::Chain(_)) | None => None,
     };
     let agrees = || {
         let (_, record) = cx.record()?;

@@ -13,9 +13,10 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::{
+    chain,
     contents::{self, any_entity},
     context::{Context, LEADER, SHORT, State},
-    error::{Result, is_unnamed, rejected, unavailable},
+    error::{Result, is_unnamed, no_role, rejected, unavailable},
     greet, rivals, role,
     wire::{Hello, PeerRequest, Trailing},
 };
@@ -104,6 +105,9 @@ async fn configured_source(context: &Context) -> Result<Source> {
         (Err(_), Some(backups)) => {
             let (_, newest, _) = backups.latest_with_erasures().await?;
             first_term(context, (site, 0, ""), newest.writer.lineage)
+        }
+        (Err(error), None) if error == no_role(site) => {
+            return chain::check(context, Vec::new(), site).await.and(Err(error));
         }
         (Err(error), None) => return Err(error),
     };

@@ -50,6 +50,8 @@ pub(super) const MIN_BYTES: usize = 1 << 10;
 pub(super) const MAX_BYTES: usize = 4 << 20;
 /// The number of shards that are asked at a time. More would overflow the nodes' snapshot queues.
 const SHARDS_AT_ONCE: usize = 16;
+/// The activity of a standby that fetches and applies changes.
+pub(super) const FOLLOWING: &str = "follow the source";
 /// How long an activity must fail before that is reported.
 const REPORT_AFTER: Duration = Duration::from_secs(3);
 
@@ -73,6 +75,8 @@ pub(super) struct Context {
     pub(super) history: History,
     /// Held while the role or a standby's data changes, and while either must not.
     pub(super) turn: tokio::sync::Mutex<()>,
+    /// Write-locked from the check of a new source until it is recorded.
+    pub(super) changing_source: tokio::sync::RwLock<()>,
     applying: Mutex<BTreeMap<ShardId, EarlyDeletions>>,
     state: Mutex<State>,
 }
@@ -133,6 +137,11 @@ impl State {
     pub(super) fn problems(&self) -> Vec<String> {
         self.problems.values().filter_map(|problem| problem.message.clone()).collect()
     }
+
+    /// Returns why an activity keeps failing, if it does.
+    pub(super) fn problem(&self, activity: &str) -> Option<String> {
+        self.problems.get(activity)?.message.clone()
+    }
 }
 
 /// Returns the current primary's term.
@@ -144,9 +153,20 @@ impl Context {
     pub(super) fn new(node: &Node, link: Arc<dyn SiteLink>, backups: Option<Location>) -> Self {
         let cutter = Cutter::new(Holder::start(node)).into();
         let history = History::new(node);
-        let (turn, applying, state) = Default::default();
+        let (turn, changing_source, applying, state) = Default::default();
         let (node, runtime) = (node.clone(), node.site_runtime());
-        Self { node, runtime, link, backups, cutter, history, turn, applying, state }
+        Self {
+            node,
+            runtime,
+            link,
+            backups,
+            cutter,
+            history,
+            turn,
+            changing_source,
+            applying,
+            state,
+        }
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
@@ -309,7 +329,7 @@ impl Context {
     }
 
     /// Tries a site's URLs in turn, beginning with the one that worked last.
-    async fn call(&self, site: &str, message: Bytes, limit: Duration) -> Result<Bytes> {
+    pub(super) async fn call(&self, site: &str, message: Bytes, limit: Duration) -> Result<Bytes> {
         let urls = self.settings().urls(site).collect::<Vec<_>>();
         // At the start, a node that hangs must not use up the time to ask the others.
         if self.runtime.is_asking() && urls.len() > 1 {

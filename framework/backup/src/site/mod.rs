@@ -5,6 +5,7 @@
 
 mod answer;
 mod begin;
+mod chain;
 mod contents;
 mod context;
 mod erase;
@@ -183,8 +184,9 @@ impl Site {
     ///
     /// # Errors
     ///
-    /// Returns [`SiteError::Rejected`] unless this standby has a complete copy, and the other site
-    /// is in `site.peers`.
+    /// Returns [`SiteError::Rejected`] and keeps the current source unless this standby has a
+    /// complete copy, and the other site is in `site.peers` and leads to a primary that responds.
+    /// A site that would close a cycle is therefore rejected.
     pub async fn follow(&self, source: &str) -> Result<SiteStatus, SiteError> {
         self.run(Operation::Follow(source.to_owned()), LONG).await
     }

@@ -15,6 +15,7 @@ use duractor::{
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
+    chain,
     context::{Context, LONG, SHORT, term_of},
     error::{Result, SiteError, diverged, rejected, unavailable},
     follow, greet,
@@ -247,15 +248,22 @@ pub(super) async fn yield_to(
 
 /// Makes a standby read from another site.
 pub(super) async fn follow_site(context: &Context, source: String) -> Result<()> {
-    if !context.peers().contains(&*source) {
+    if source == context.settings().name {
+        return Err(rejected("a site cannot follow itself; name the primary or another standby"));
+    } else if !context.peers().contains(&*source) {
         return Err(rejected(format!("{source:?} is not one of the other sites in site.peers")));
     }
+    let _changing = context.changing_source.write().await;
+    // A promotion must not wait for the other sites, so the check does not have the turn.
+    let checked = chain::check(context, Vec::new(), &source).await;
+    let checked = checked.map_err(|error| rejected(format!("cannot follow {source}: {error}")));
     let _turn = context.turn.lock().await;
     let inbox = Inbox::open(context).await?;
     match candidate(context, &inbox)? {
-        Some((_, record)) if record.source == source => Ok(()),
+        Some((_, record)) if record.source == source => checked,
         Some(_) if inbox.progress.feed.has_diverged => Err(diverged()),
         Some((version, record)) => {
+            checked?;
             role::commit(context, version, &SiteRecord { source, ..(*record).clone() }).await
         }
         None => Err(rejected("this site is the primary; use a switchover to make it a standby")),

@@ -8,7 +8,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{
     begin::begin,
-    context::{Context, LEADER, SHORT, State},
+    chain,
+    context::{Context, FOLLOWING, LEADER, SHORT, State},
     error::Result,
     follow, greet,
     merge::Merger,
@@ -88,7 +89,7 @@ async fn keep_promotion(context: &Context) {
 async fn keep_following(context: &Context) {
     loop {
         let next = Instant::now() + context.interval();
-        if context.note("follow the source", follow::step(context).await) != Some(true) {
+        if context.note(FOLLOWING, follow::step(context).await) != Some(true) {
             sleep_until(next).await;
         }
     }
@@ -110,8 +111,18 @@ async fn keep_merging(context: &Context, site: &str) {
 
 async fn keep_greeting(context: &Context, site: &str) {
     let activity = format!("reach {site}");
+    let relaying = format!("reach a primary through {site}");
     loop {
-        context.note(&activity, greet::greet(context, site).await);
+        let role = context.note(&activity, greet::greet(context, site).await);
+        let is_source = context
+            .record()
+            .is_ok_and(|(_, record)| record.role == SiteRole::Standby && record.source == site);
+        // Any other fault of the source makes this site's own requests for changes fail.
+        let checked = match is_source && role == Some(SiteRole::Standby) {
+            true => chain::check(context, Vec::new(), site).await,
+            false => Ok(()),
+        };
+        context.note(&relaying, checked);
         sleep(HELLO_INTERVAL).await;
     }
 }

@@ -112,6 +112,9 @@ pub(super) enum Extra {
     Receipt(Receipt),
     /// With a hello without a history: the sender, whose history is unrelated to the receiver's.
     Rival(Hello),
+    /// With a hello: the sites that read from the receiver, the last one directly. The receiver
+    /// replies with an error unless its own sources lead to a primary.
+    Chain(Vec<String>),
 }
 
 /// What a source says about the changes that it sends.
@@ -355,6 +358,11 @@ mod tests {
         assert_eq!(to, "a");
         assert!(PeerMessage::parse(&bytes).unwrap().extra.0.is_some());
         assert!(PeerMessage::parse(&bytes[..5]).unwrap().extra.0.is_none());
+
+        let chain = encode(&Extra::Chain(vec!["b".into()])).unwrap();
+        assert_eq!(chain[..], [1, 2, 1, 1, b'b']);
+        let unknown = [&bytes[..5], &[99, 1, 1, b'b']].concat();
+        assert!(PeerMessage::parse(&unknown).unwrap().extra.0.is_none());
 
         let origin = Origin { is_encrypted: true, receipt: None };
         assert_eq!(encode(&Trailing(Some(origin))).unwrap()[..], [1, 1, 0]);

@@ -1,6 +1,7 @@
 //! Sites of one node each, which call each other directly.
 
 mod activities;
+mod chains;
 mod clients;
 mod erasure;
 mod first_role;
