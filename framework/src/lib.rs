@@ -310,6 +310,7 @@ pub mod __private {
         variants::MaybeDebug,
     };
     pub use crate::entity::command_set::Chain;
+    pub use crate::node::parts::{memory, memory_problem};
     pub use bytes::Bytes;
     pub use std::{
         convert::From,

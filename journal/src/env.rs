@@ -78,6 +78,12 @@ pub trait Offload: Send + Sync + 'static {
     fn memory(&self) -> Option<Memory> {
         None
     }
+
+    /// Returns the part of [`Memory::used`] that belongs to the process itself, to which a
+    /// configured limit applies. Must not block. The default is all of it.
+    fn own_memory(&self) -> Option<u64> {
+        self.memory().map(|memory| memory.used)
+    }
 }
 
 /// A node's injectable dependencies, shared by all of its components. Cheap to clone.
@@ -176,6 +182,10 @@ impl Offload for Threads {
 
     fn memory(&self) -> Option<Memory> {
         Memory::read()
+    }
+
+    fn own_memory(&self) -> Option<u64> {
+        memory::own_bytes()
     }
 }
 

@@ -130,6 +130,17 @@ tests:
         exp_samples:
           - {labels: '{alertname="DuractorShardWithoutLeader", job="duractor"}', value: 36}
 
+  - name: Nodes of an earlier release on PostgreSQL report shards but no leaders
+    interval: 1m
+    input_series:
+      - {series: 'up{job="duractor", instance="a"}', values: 1+0x20}
+      - {series: 'duractor_raft_shards{job="duractor", instance="a"}', values: 2+0x20}
+      - {series: 'duractor_log_bytes{job="duractor", instance="a"}', values: 0+0x20}
+    promql_expr_test:
+      - expr: *critical
+        eval_time: 20m
+        exp_samples: []
+
   - name: A rolling restart and the removal of a node are not outages
     interval: 1m
     input_series:

@@ -96,10 +96,14 @@ groups:
       - alert: DuractorShardWithoutLeader
         # A shard whose replicas are all down has no series, so this subtracts those with a leader. The
         # second term covers clusters in which none has one, and releases without duractor_raft_shards.
+        # The third covers those in which no replica runs. A node on PostgreSQL has no log.
         expr: |
           max by (job) (duractor_raft_shards) - count by (job) (min by (job, shard) (duractor_raft_leaderless) == 0) > 0
           or count by (job) (min by (job, shard) (duractor_raft_leaderless) == 1)
-          or (max by (job) (duractor_raft_shards) unless on (job) duractor_raft_leaderless)
+          or (
+            max by (job) (duractor_raft_shards unless on (job, instance) duractor_log_bytes == 0)
+            unless on (job) duractor_raft_leaderless
+          )
         for: 30s
         labels: {severity: critical}
         annotations:

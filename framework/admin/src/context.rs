@@ -83,6 +83,8 @@ pub(crate) struct Context {
     pub(crate) event_streams: Arc<Semaphore>,
     /// Set when the application announces that it is about to stop.
     pub(crate) stopping: OnceLock<()>,
+    /// When a readiness check first succeeded.
+    pub(crate) first_ready: OnceLock<tokio::time::Instant>,
     /// Whether the application itself is ready.
     pub(crate) application_ready: AtomicBool,
     /// The application's warnings about its own setup.
@@ -112,6 +114,7 @@ impl Context {
             limiter: RateLimiter::default(),
             event_streams: Arc::new(Semaphore::new(MAX_EVENT_STREAMS)),
             stopping: OnceLock::new(),
+            first_ready: OnceLock::new(),
             application_ready: AtomicBool::new(true),
             warnings: Mutex::default(),
             node: OnceLock::new(),

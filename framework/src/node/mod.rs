@@ -17,7 +17,7 @@ mod erasure;
 pub(crate) mod events;
 mod export;
 mod lineage;
-mod parts;
+pub(crate) mod parts;
 mod projections;
 mod query;
 mod stamp;

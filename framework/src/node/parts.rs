@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use duractor_journal::{EntityId, Env, Journal, Seq};
+use duractor_journal::{EntityId, Env, Journal, Seq, env::Memory};
 use duractor_snapshot::{Criteria, Snapshot, SnapshotStore};
 use tokio::{sync::Notify, time::Instant};
 
@@ -23,6 +23,16 @@ use crate::{
 
 /// How long a program has to start its components after it first finds the node ready.
 const ATTACH_GRACE: Duration = Duration::from_secs(10);
+
+/// Returns the memory as the node's budget measures it.
+pub fn memory(node: &Node) -> Option<Memory> {
+    node.shared.memory.measure(&*node.env().offload)
+}
+
+/// Describes the node's shortage of memory, if it rejects commands for that reason.
+pub fn memory_problem(node: &Node) -> Option<String> {
+    node.shared.memory.problem(node.shared.millis(Instant::now()), &*node.env().offload)
+}
 
 /// How far the node's startup and shutdown have progressed.
 #[derive(Default)]

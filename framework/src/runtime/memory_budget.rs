@@ -1,6 +1,6 @@
 //! The node's memory budget, which passivates entities and then rejects commands.
 //!
-//! The budget watches the resident memory of the process, so it covers states, request ids, indexes
+//! The budget watches the memory of the whole process, so it covers states, request ids, indexes
 //! and the application alike. An allocator reuses freed memory but may never return it, so the
 //! budget reacts to growth rather than to the level alone. If the application has always used more
 //! than half of the limit, the budget applies to twice the remainder.
@@ -20,6 +20,9 @@ pub(crate) const SAMPLE_INTERVAL_MS: u64 = 50;
 const FASTEST_GROWTH: u64 = 16 << 20;
 /// How long after the last growth the number of entities may rise again, and commands are accepted.
 const CALM_MS: u64 = 2_000;
+/// How long the status reports a shortage after rejections end. Under a steady load, rejections
+/// stop and start every few seconds.
+const REPORT_MS: u64 = 30_000;
 /// The share of the limit, in thousandths, above which growth passivates entities.
 const SHRINK_ABOVE: u64 = 800;
 /// The share below which their number may rise again.
@@ -62,13 +65,22 @@ impl Resize {
 pub(crate) struct MemoryBudget {
     /// The configured limit, or 0 for that of the process.
     limit: AtomicU64,
-    /// The most memory that has been free at any time.
-    most_free: AtomicU64,
     next_sample_ms: AtomicU64,
     next_grow_ms: AtomicU64,
     is_full: AtomicBool,
-    /// Set while the memory is short.
-    growth: Mutex<Option<Growth>>,
+    /// Until when the status reports that commands were rejected.
+    report_until_ms: AtomicU64,
+    learned: Mutex<Option<Learned>>,
+}
+
+/// What the measurements have shown.
+struct Learned {
+    /// The limit at the last measurement.
+    limit: u64,
+    /// The least memory that has been in use at any time, which passivation cannot free.
+    least_used: u64,
+    /// Set while the memory is short under this limit.
+    growth: Option<Growth>,
 }
 
 /// The last growth of the memory.
@@ -92,16 +104,45 @@ impl MemoryBudget {
         self.is_full.load(Relaxed)
     }
 
+    /// Returns the limit that applies, and the memory that counts against it.
+    pub(crate) fn measure(&self, process: &dyn Offload) -> Option<Memory> {
+        match self.limit.load(Relaxed) {
+            0 => process.memory(),
+            limit => Some(Memory { used: process.own_memory()?, limit }),
+        }
+    }
+
+    /// Describes the shortage, if commands are being rejected or recently were.
+    pub(crate) fn problem(&self, now: u64, process: &dyn Offload) -> Option<String> {
+        let is_recent = now < self.report_until_ms.load(Relaxed);
+        let Memory { used, limit } = is_recent.then(|| self.measure(process))??;
+        Some(format!(
+            "memory is short, so commands are being rejected: {} of {} MiB are in use; give the \
+             node more memory, or lower `active_limit`",
+            used >> 20,
+            limit >> 20
+        ))
+    }
+
     /// Measures the memory if that is due. `now` is in milliseconds.
     pub(crate) fn sample(&self, now: u64, process: &dyn Offload) -> Option<Resize> {
         let is_due = |next| (now >= next).then_some(now + SAMPLE_INTERVAL_MS);
         self.next_sample_ms.fetch_update(Relaxed, Relaxed, is_due).ok()?;
-        let Memory { used, limit } = process.memory()?;
-        let limit = Some(self.limit.load(Relaxed)).filter(|it| *it > 0).unwrap_or(limit);
+        let Memory { used, limit } = self.measure(process)?;
+        let mut learned = lock(&self.learned);
+        let Learned { limit: last_limit, least_used, growth } = learned.get_or_insert_with(|| {
+            tracing::info!(used, limit, "memory limit determined");
+            Learned { limit, least_used: used, growth: None }
+        });
+        if *last_limit != limit {
+            tracing::info!(used, limit, previous = *last_limit, "memory limit changed");
+            (*last_limit, *growth) = (limit, None);
+        }
+        *least_used = used.min(*least_used);
         let free = limit.saturating_sub(used);
         let interval = (free / FASTEST_GROWTH).clamp(2, SAMPLE_INTERVAL_MS);
         self.next_sample_ms.store(now + interval, Relaxed);
-        let most_free = self.most_free.fetch_max(free, Relaxed).max(free);
+        let most_free = limit.saturating_sub(*least_used);
         let budget = most_free.saturating_mul(2).clamp(limit / 10, limit);
         let share = used.saturating_sub(limit - budget).saturating_mul(1000) / budget.max(1);
         let is_exhausted = share >= EXHAUSTED;
@@ -109,13 +150,12 @@ impl MemoryBudget {
         // More frequent measurements must not raise the capacity faster.
         let grow =
             || self.next_grow_ms.fetch_update(Relaxed, Relaxed, is_due).ok().map(|_| Resize::Grow);
-        let mut growth = lock(&self.growth);
         growth.take_if(|_| share < SHRINK_ABOVE - 10 * STEP);
         if growth.is_none() && share >= SHRINK_ABOVE {
             tracing::warn!(used, limit, "memory is short; passivating entities early");
             *growth = Some(Growth { share: 0, at_ms: now, calm_ms: CALM_MS });
         }
-        let Some(last) = &mut *growth else {
+        let Some(last) = growth else {
             self.is_full.store(false, Relaxed);
             return grow();
         };
@@ -130,6 +170,9 @@ impl MemoryBudget {
         }
         let is_calm = now.saturating_sub(last.at_ms) >= last.calm_ms;
         let is_full = share >= REJECT_ABOVE && !is_calm;
+        if is_full {
+            self.report_until_ms.store(now + REPORT_MS, Relaxed);
+        }
         if !self.is_full.swap(is_full, Relaxed) && is_full {
             tracing::warn!(used, limit, "memory is nearly exhausted; rejecting commands");
         }
@@ -139,5 +182,51 @@ impl MemoryBudget {
             (_, true) => Some(Resize::Keep),
             _ => None,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::future::BoxFuture;
+
+    use super::*;
+
+    /// A process with 100 bytes of its own.
+    struct Process(Memory);
+
+    impl Offload for Process {
+        fn run(&self, _: Box<dyn FnOnce() + Send>) {}
+
+        fn worker(&self, _: &str, _: BoxFuture<'static, ()>) {}
+
+        fn memory(&self) -> Option<Memory> {
+            Some(self.0)
+        }
+
+        fn own_memory(&self) -> Option<u64> {
+            Some(100)
+        }
+    }
+
+    fn rejects(budget: &MemoryBudget, now: u64, used: u64, limit: u64) -> bool {
+        budget.sample(now, &Process(Memory { used, limit }));
+        budget.is_full()
+    }
+
+    #[test]
+    fn new_limit_applies_at_once_and_ends_the_backoff_of_the_old_one() {
+        let budget = MemoryBudget::default();
+        assert!(!rejects(&budget, 0, 100, 2000) && !rejects(&budget, 100, 980, 2000));
+        assert!(rejects(&budget, 200, 980, 1000), "the entities are not the application's memory");
+        assert!(!rejects(&budget, 5_000, 980, 1000) && rejects(&budget, 5_100, 990, 1000));
+        assert!(rejects(&budget, 8_000, 990, 1050));
+        assert!(!rejects(&budget, 8_000 + CALM_MS, 990, 1050));
+    }
+
+    #[test]
+    fn configured_limit_ignores_other_processes() {
+        let budget = MemoryBudget::default();
+        budget.set_limit(500);
+        assert!(!rejects(&budget, 0, 100, 9000) && !rejects(&budget, 100, 5000, 9000));
     }
 }

@@ -1,35 +1,122 @@
 //! The memory of this process and its limit, as Linux reports them.
+//!
+//! Each cgroup above the process has its own limit, and is also charged for tmpfs, the kernel and
+//! other processes. The lowest limit is the process's limit, and the fullest cgroup decides how
+//! much of it is left. Page cache never counts, because the kernel reclaims it.
 
-use std::path::Path;
+use std::{
+    path::Path,
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
+
+use tokio::time::Instant;
+
+/// How long a reading of the cgroups is used. A container can be resized while it runs.
+const REREAD_AFTER: Duration = Duration::from_secs(1);
+
+/// The files that describe a cgroup's memory in one version of cgroups.
+struct Version {
+    controller: &'static str,
+    limits: &'static [&'static str],
+    /// The lines of `memory.stat` that the kernel cannot reclaim without swap. Their sum is read at
+    /// one instant, whereas the usage minus the page cache would need two files.
+    unreclaimable: &'static [&'static str],
+}
+
+const VERSIONS: [Version; 2] = [
+    // Version 1 does not say how much of the kernel's memory is reclaimable.
+    Version {
+        controller: "memory",
+        limits: &["memory.limit_in_bytes"],
+        unreclaimable: &["total_active_anon", "total_inactive_anon", "total_unevictable"],
+    },
+    Version {
+        controller: "",
+        limits: &["memory.max", "memory.high"],
+        unreclaimable: &[
+            "active_anon",
+            "inactive_anon",
+            "unevictable",
+            "sock",
+            "slab_unreclaimable",
+            "kernel_stack",
+            "pagetables",
+            "percpu",
+            "vmalloc",
+            "zswap",
+        ],
+    },
+];
 
 /// The memory of a process, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Memory {
-    /// Its resident memory.
+    /// The part of the limit that is in use, by the process or by anything that shares the limit.
+    /// Page cache does not count.
     pub used: u64,
     /// The limit of its container, or else the machine's memory.
     pub limit: u64,
 }
 
 impl Memory {
-    /// Reads the memory of this process, and the limit on the first call.
+    /// Reads the memory of this process, and adds what else its cgroups recently held.
     pub(super) fn read() -> Option<Self> {
-        static LIMIT: std::sync::OnceLock<Option<u64>> = std::sync::OnceLock::new();
-        let file = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-        let machine = || kibibytes(&file("/proc/meminfo"), "MemTotal:");
-        let limit = (*LIMIT.get_or_init(|| cgroup_limit(file).into_iter().chain(machine()).min()))?;
-        Some(Self { used: kibibytes(&file("/proc/self/status"), "VmRSS:")?, limit })
+        static LAST: Mutex<Option<(Instant, Memory)>> = Mutex::new(None);
+        let own = own_bytes()?;
+        let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
+        if last.is_none_or(|(at, _)| at.elapsed() >= REREAD_AFTER) {
+            *last = Self::beside(own, read_file).map(|it| (Instant::now(), it)).or(*last);
+        }
+        last.map(|(_, others)| Self { used: own + others.used, ..others })
     }
+
+    /// Returns the limit, and how much of it is in use beside the process's `own` bytes.
+    fn beside(own: u64, file: impl Fn(&str) -> String) -> Option<Self> {
+        let machine = kibibytes(&file("/proc/meminfo"), "MemTotal:").unwrap_or(u64::MAX);
+        // Version 1 reports a huge number for a cgroup without a limit.
+        let limited = Vec::from_iter(cgroups(&file).into_iter().filter(|it| it.limit < machine));
+        let limit = limited.iter().map(|it| it.limit).min().unwrap_or(machine);
+        let used = limited.iter().map(|it| it.used.saturating_sub(it.limit - limit)).max();
+        (limit < u64::MAX).then(|| Self { used: used.unwrap_or(0).saturating_sub(own), limit })
+    }
+}
+
+/// Returns the resident memory of this process, without the page cache that it has mapped.
+pub(super) fn own_bytes() -> Option<u64> {
+    let status = read_file("/proc/self/status");
+    let mapped = kibibytes(&status, "RssFile:").unwrap_or(0);
+    Some(kibibytes(&status, "VmRSS:")?.saturating_sub(mapped))
+}
+
+fn read_file(path: &str) -> String {
+    std::fs::read_to_string(path).unwrap_or_default()
+}
+
+/// Returns the limit and the unreclaimable memory of each of the process's limited cgroups.
+fn cgroups(file: impl Fn(&str) -> String) -> Vec<Memory> {
+    let groups = file("/proc/self/cgroup");
+    let read = |version: &Version, dir: &str| {
+        let stat = file(&format!("{dir}/memory.stat"));
+        let value = |name: &&str| -> Option<u64> {
+            stat.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+        };
+        let limit = |name| file(&format!("{dir}/{name}")).trim().parse().ok();
+        // A container cannot see its parents, but version 1 reports their lowest limit.
+        let inherited = value(&"hierarchical_memory_limit");
+        let limit = version.limits.iter().filter_map(limit).chain(inherited).min()?;
+        Some(Memory { used: version.unreclaimable.iter().filter_map(value).sum(), limit })
+    };
+    let all = VERSIONS.iter().flat_map(|version| {
+        let dirs = cgroup_dirs(&groups, version.controller);
+        dirs.into_iter().filter_map(move |dir| read(version, &dir))
+    });
+    all.collect()
 }
 
 /// Returns the lowest memory limit of the process's cgroups. `file` returns a file's text.
 pub fn cgroup_limit(file: impl Fn(&str) -> String) -> Option<u64> {
-    let groups = file("/proc/self/cgroup");
-    let paths =
-        [("", "memory.max"), ("memory", "memory.limit_in_bytes")].map(|(controller, name)| {
-            cgroup_dirs(&groups, controller).into_iter().map(move |dir| format!("{dir}/{name}"))
-        });
-    paths.into_iter().flatten().filter_map(|path| file(&path).trim().parse().ok()).min()
+    cgroups(file).iter().map(|it| it.limit).min()
 }
 
 /// Returns the directories of the process's cgroup and its ancestors, whose limits all apply. In
@@ -52,4 +139,69 @@ pub fn cgroup_dirs(groups: &str, controller: &str) -> Vec<String> {
 pub fn kibibytes(text: &str, label: &str) -> Option<u64> {
     let line = text.lines().find_map(|line| line.strip_prefix(label))?;
     line.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MACHINE: u64 = 10_240;
+    const OWN: u64 = 100;
+
+    /// Returns the limit and the use beside the process, for these files below `/sys/fs/cgroup`.
+    fn read(groups: &str, files: &[(&str, &str)]) -> (u64, u64) {
+        let file = |path: &str| {
+            let text = match path.strip_prefix("/sys/fs/cgroup/") {
+                Some(name) => files.iter().rfind(|it| it.0 == name).map_or("", |it| it.1),
+                None if path == "/proc/self/cgroup" => groups,
+                None => "MemTotal: 10 kB",
+            };
+            format!("{text}\n")
+        };
+        Memory::beside(OWN, file).map(|it| (it.limit, it.used)).unwrap()
+    }
+
+    #[test]
+    fn lowest_limit_and_fullest_cgroup_of_version_2_apply() {
+        let stat = "anon 100\nfile 700\nshmem 40\nsock 5\nzswapped 90\nslab_reclaimable 50\n\
+                    slab_unreclaimable 2\ninactive_anon 130\nactive_anon 10\nactive_file 660";
+        let with = |more: &[(&str, &str)]| {
+            let unlimited = [
+                ("pod/app/memory.max", "max"),
+                ("pod/app/memory.high", "max"),
+                ("pod/app/memory.stat", stat),
+                ("pod/memory.stat", "active_anon 1700\ninactive_file 300"),
+            ];
+            read("0::/pod/app", &[&unlimited, more].concat())
+        };
+        assert_eq!(with(&[]), (MACHINE, 0));
+        let hard = ("pod/app/memory.max", "1000");
+        assert_eq!(with(&[hard]), (1000, 47));
+        assert_eq!(with(&[hard, ("pod/app/memory.high", "600")]), (600, 47));
+        assert_eq!(with(&[("pod/memory.max", "2000")]), (2000, 1600));
+        assert_eq!(with(&[hard, ("pod/memory.max", "2000")]), (1000, 600), "the pod has 300 left");
+        assert_eq!(with(&[hard, ("pod/memory.max", "9000")]), (1000, 47));
+    }
+
+    #[test]
+    fn limit_of_a_hidden_parent_applies_in_version_1() {
+        // In a container, the mount's root is the process's own cgroup.
+        let with = |own: &str, inherited: &str| {
+            let stat = format!(
+                "inactive_anon 1\nhierarchical_memory_limit {inherited}\ntotal_cache 900\n\
+                 total_inactive_anon 120\ntotal_active_anon 10\ntotal_active_file 870"
+            );
+            let files = [("memory/memory.limit_in_bytes", own), ("memory/memory.stat", &stat)];
+            read("4:memory:/task/1\n0::/", &files)
+        };
+        let none = "9223372036854771712";
+        assert_eq!(with(none, none), (MACHINE, 0));
+        assert_eq!(with(none, "1000"), (1000, 30));
+        assert_eq!(with("2000", "2000"), (2000, 30));
+    }
+
+    #[test]
+    fn limit_is_unknown_without_the_files_of_linux() {
+        assert_eq!(Memory::beside(OWN, |_| String::new()), None);
+    }
 }

@@ -48,6 +48,9 @@ pub struct NodeDiagnostics {
     /// The number of deliveries that the node has abandoned since it started.
     #[serde(default)]
     pub abandoned_deliveries: u64,
+    /// The milliseconds since the node first became ready after its start, or null until then.
+    #[serde(default)]
+    pub ready_for_ms: Option<u64>,
 }
 
 /// A warning or an error in a node's log, without its fields.

@@ -39,7 +39,8 @@ pub(crate) struct Sample {
 
 impl Sample {
     pub(crate) async fn take(node: &Node, disk: &DiskUse) -> Self {
-        let system = node.env().offload(System::read).await.unwrap_or_default();
+        let memory = duractor::__private::memory(node);
+        let system = node.env().offload(move || System::read(memory)).await.unwrap_or_default();
         let fsyncs = node.journal().stats().unwrap_or_default().fsyncs;
         let fsyncs = (fsyncs.count(), fsyncs.total());
         Self { at: Instant::now(), system, disk: disk.available.zip(disk.size), fsyncs }

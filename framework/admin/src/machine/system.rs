@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use duractor_journal::env::memory::{cgroup_dirs, cgroup_limit, kibibytes};
+use duractor_journal::env::memory::{Memory, cgroup_dirs, kibibytes};
 
 /// The ticks per second in `/proc`, which Linux keeps fixed.
 const TICKS_PER_S: f64 = 100.0;
@@ -22,14 +22,14 @@ pub(super) struct System {
 }
 
 impl System {
-    /// Reads the counters. Call this on a thread that may block.
-    pub(super) fn read() -> Self {
+    /// Reads the counters, given the memory budget's reading. Call this on a thread that may block.
+    pub(super) fn read(budget: Option<Memory>) -> Self {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let parsed = Self::parse(|path| fs::read_to_string(path).unwrap_or_default(), cores);
-        Self { open_files: open_files(), ..parsed }
+        let file = |path: &str| fs::read_to_string(path).unwrap_or_default();
+        Self { open_files: open_files(), ..Self::parse(file, cores, budget) }
     }
 
-    fn parse(file: impl Fn(&str) -> String, cores: usize) -> Self {
+    fn parse(file: impl Fn(&str) -> String, cores: usize, budget: Option<Memory>) -> Self {
         let status = file("/proc/self/status");
         let resident_bytes = kibibytes(&status, "VmRSS:");
         let memory = file("/proc/meminfo");
@@ -43,7 +43,6 @@ impl System {
             };
             dirs.iter().map(read).collect::<Vec<String>>()
         };
-        let limit = cgroup_limit(&file);
         // Without a quota, the first value is `max` or -1. `cores` is a quota in whole cores.
         let quotas =
             [limits("", &["cpu.max"]), limits("cpu", &["cpu.cfs_quota_us", "cpu.cfs_period_us"])];
@@ -52,7 +51,7 @@ impl System {
         let quota =
             quotas.map(|(quota, period)| quota as f64 / period.max(1) as f64).reduce(f64::min);
         let cores = quota.filter(|it| *it < cores as f64 + 1.0).unwrap_or(cores as f64);
-        let own = resident_bytes.zip(limit).map(|(used, limit)| used as f64 / limit.max(1) as f64);
+        let own = budget.map(|it| it.used as f64 / it.limit.max(1) as f64);
         Self {
             ticks: machine_ticks(&file("/proc/stat")),
             quota_s: process_seconds(&file("/proc/self/stat")).map(|it| it / cores),
@@ -100,22 +99,18 @@ mod tests {
 
     #[test]
     fn counters_are_read_from_the_files_of_linux() {
-        let file = |limit: &'static str| {
-            move |path: &str| {
-                match path {
-                    "/proc/stat" => "cpu  10 1 5 70 10 1 1 2 9 9\ncpu0 1 1 1 1 1",
-                    "/proc/self/stat" => "7 (a) b) S 1 7 7 0 -1 4 5 0 0 0 300 100 9 9 20",
-                    "/proc/self/status" => "Name:\ta\nVmRSS:\t     100 kB",
-                    "/proc/meminfo" => "MemTotal: 1000 kB\nMemFree: 1 kB\nMemAvailable: 750 kB",
-                    "/proc/self/cgroup" => "0::/pod",
-                    "/sys/fs/cgroup/pod/memory.max" => limit,
-                    "/proc/net/dev" => {
-                        "Inter-| Receive\n  lo: 9 0 0 0 0 0 0 0 9\neth0:20 1 0 0 0 0 0 0 30 1"
-                    }
-                    _ => "",
+        let file = |path: &str| {
+            match path {
+                "/proc/stat" => "cpu  10 1 5 70 10 1 1 2 9 9\ncpu0 1 1 1 1 1",
+                "/proc/self/stat" => "7 (a) b) S 1 7 7 0 -1 4 5 0 0 0 300 100 9 9 20",
+                "/proc/self/status" => "Name:\ta\nVmRSS:\t     100 kB",
+                "/proc/meminfo" => "MemTotal: 1000 kB\nMemFree: 1 kB\nMemAvailable: 750 kB",
+                "/proc/net/dev" => {
+                    "Inter-| Receive\n  lo: 9 0 0 0 0 0 0 0 9\neth0:20 1 0 0 0 0 0 0 30 1"
                 }
-                .to_owned()
+                _ => "",
             }
+            .to_owned()
         };
         let expected = System {
             ticks: Some((20, 100)),
@@ -125,37 +120,32 @@ mod tests {
             open_files: None,
             traffic: Some((20, 30)),
         };
-        assert_eq!(System::parse(file("max\n"), 2), expected);
-        assert_eq!(System::parse(file("204800\n"), 2).memory_share, Some(0.5));
-        assert_eq!(System::parse(|_| String::new(), 2), System::default());
+        let using = |used| Some(Memory { used, limit: 100 });
+        assert_eq!(System::parse(file, 2, using(10)), expected);
+        assert_eq!(System::parse(file, 2, using(50)).memory_share, Some(0.5));
+        assert_eq!(System::parse(|_| String::new(), 2, None), System::default());
     }
 
     #[test]
     fn fractional_quotas_apply_in_both_versions_of_cgroups() {
-        let common = [
-            ("/proc/self/stat", "7 (a) S 1 7 7 0 -1 4 5 0 0 0 300 0"),
-            ("/proc/self/status", "VmRSS: 100 kB"),
-        ];
+        let common = [("/proc/self/stat", "7 (a) S 1 7 7 0 -1 4 5 0 0 0 300 0")];
         let second = [
             ("/proc/self/cgroup", "0::/pod/app"),
             ("/sys/fs/cgroup/pod/app/cpu.max", "max 100000"),
             ("/sys/fs/cgroup/pod/cpu.max", "150000 100000"),
-            ("/sys/fs/cgroup/pod/memory.max", "204800"),
         ];
         // In a container, the mount's root is the process's own cgroup.
         let first = [
             ("/proc/self/cgroup", "4:cpu,cpuacct:/docker/1\n5:memory:/docker/1"),
             ("/sys/fs/cgroup/cpu/cpu.cfs_quota_us", "50000"),
             ("/sys/fs/cgroup/cpu/cpu.cfs_period_us", "100000"),
-            ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "204800"),
         ];
         for (files, quota_s) in [(second, 2.0), (first, 6.0)] {
             let file = |path: &str| {
                 let found = common.iter().chain(&files).find(|it| it.0 == path);
                 found.map_or(String::new(), |it| it.1.to_owned())
             };
-            let read = System::parse(file, 1);
-            assert_eq!((read.quota_s, read.memory_share), (Some(quota_s), Some(0.5)));
+            assert_eq!(System::parse(file, 1, None).quota_s, Some(quota_s));
         }
     }
 }

@@ -117,7 +117,10 @@ impl Answer for Measure {
             } => Some(*count),
             _ => None,
         });
+        // The check records when the node is first ready.
+        let _ = super::probes::readiness(&context).await;
         NodeDiagnostics {
+            ready_for_ms: context.first_ready.get().map(|at| at.elapsed().as_millis() as u64),
             node: context.me().node.0,
             at_ms: env.clock.now().0,
             clock: None,

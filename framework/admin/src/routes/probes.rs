@@ -51,6 +51,7 @@ pub(crate) async fn readiness(context: &Context) -> Result<(), String> {
     if !context.application_ready.load(Relaxed) {
         return Err("the application is not ready".to_owned());
     }
+    context.first_ready.get_or_init(tokio::time::Instant::now);
     Ok(())
 }
 

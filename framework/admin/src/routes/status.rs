@@ -127,6 +127,12 @@ struct View {
     directory: Option<DirectoryState>,
 }
 
+impl View {
+    fn version(&self) -> String {
+        self.duractor.as_deref().unwrap_or("0.1.0").to_owned()
+    }
+}
+
 impl Answer for GetView {
     const NAME: &'static str = "duractor.admin.view";
     type Reply = View;
@@ -172,6 +178,7 @@ impl Answer for GetView {
         if disk == Some(DiskState::Low) {
             problems.push("the disk is almost full; enlarge it or free some space".to_owned());
         }
+        problems.extend(duractor::__private::memory_problem(&node));
         problems.extend(journal.tier().into_iter().flat_map(|tier| tier.status().problems));
         let of_backups = context.backup.get().into_iter().flat_map(|it| it.local_problems());
         problems.extend(of_backups.map(|problem| format!("backups: {problem}")));
@@ -272,7 +279,7 @@ pub(crate) async fn collect(context: &Shared) -> Result<Status, ApiError> {
         let view = views.nodes.iter().find(|view| view.node == node);
         status.ready = view.map(|view| view.ready);
         status.disk = view.and_then(|view| view.disk);
-        status.duractor = view.map(|view| view.duractor.as_deref().unwrap_or("0.1.0").to_owned());
+        status.duractor = view.map(View::version);
         status.commit = view.and_then(|view| view.commit.clone());
         status.directory = view.and_then(|view| view.directory);
         status.leads = shards.iter().filter(|it| it.leader == Some(node)).count() as u32;
@@ -404,4 +411,19 @@ fn rebalance_status(balance: BalanceStatus) -> RebalanceStatus {
     });
     let suspended = balance.held_back;
     RebalanceStatus { suspended, moves: moves.collect(), waiting: balance.waiting }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn peer_that_reports_no_version_runs_the_first_release() {
+        let version = |more: &str| {
+            let view =
+                format!(r#"{{"node": 2, "ready": true, "problems": [], "shards": []{more}}}"#);
+            serde_json::from_str::<View>(&view).unwrap().version()
+        };
+        assert_eq!([version(""), version(r#", "duractor": "0.3.0""#)], ["0.1.0", "0.3.0"]);
+    }
 }

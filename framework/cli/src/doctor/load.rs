@@ -21,8 +21,21 @@ const FULL_ERROR_MS: u64 = 3_600_000;
 /// How long a logged error, and a logged warning, are reported.
 const ERROR_MS: u64 = 600_000;
 const WARNING_MS: u64 = 60_000;
+/// The messages of problems that the cluster's or the site's status has for as long as they last.
+const IN_A_STATUS: [&str; 2] =
+    ["cluster problem detected", "replication between sites is failing; will retry"];
+/// How long after a restart `top` can show its failed commands, including those of the handoffs.
+const TOP_MS: u64 = 30_000;
+/// The reasons for which commands fail while a node restarts.
+const OF_A_RESTART: [&str; 4] = ["unavailable", "stopping", "timeout", "outcome_unknown"];
 
-pub(super) fn commands(top: Top) -> Vec<Finding> {
+/// Returns the milliseconds since a node last completed its start, or `u64::MAX` if unknown.
+/// A restart causes warnings and failed commands on every node, which are over once it is ready.
+pub(super) fn since_restart_ms(nodes: &[NodeDiagnostics]) -> u64 {
+    nodes.iter().filter_map(|it| it.ready_for_ms).min().unwrap_or(u64::MAX)
+}
+
+pub(super) fn commands(top: Top, since_restart_ms: u64) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut warn =
         |message, remedy| findings.push(Check::Commands.found(Warning, None, message, remedy));
@@ -51,6 +64,7 @@ pub(super) fn commands(top: Top) -> Vec<Finding> {
         let is_limited = kind == "tenant" && row.failure.as_deref() == Some("rate_limited");
         if let Some(reason) = row.failure.as_ref().filter(|_| is_command || is_limited)
             && row.failed_per_s >= FAILING_SHARE * row.per_s
+            && (since_restart_ms >= TOP_MS || !OF_A_RESTART.contains(&reason.as_str()))
         {
             let share = 100.0 * row.failed_per_s / row.per_s;
             warn(
@@ -77,9 +91,14 @@ pub(super) fn machine(machine: &Machine) -> Vec<Finding> {
     odd.chain(full).collect()
 }
 
-pub(super) fn logged(node: &NodeDiagnostics) -> impl Iterator<Item = Finding> {
-    let recent = node.logged.iter().flatten();
-    recent.filter(|it| it.age_ms < if it.error { ERROR_MS } else { WARNING_MS }).map(|it| {
+pub(super) fn logged(
+    node: &NodeDiagnostics,
+    since_restart_ms: u64,
+) -> impl Iterator<Item = Finding> {
+    let recent =
+        node.logged.iter().flatten().filter(|it| !IN_A_STATUS.contains(&it.message.as_str()));
+    let warning_ms = WARNING_MS.min(since_restart_ms);
+    recent.filter(move |it| it.age_ms < if it.error { ERROR_MS } else { warning_ms }).map(|it| {
         let (age, times) = (duration(it.age_ms), count(it.count as usize, "time"));
         let message =
             format!("node {} logged {age} ago ({times} in all): {}", node.node, it.message);

@@ -8,13 +8,16 @@ mod load;
 #[cfg(test)]
 mod tests;
 
+use std::time::Duration;
+
 use clap::ValueEnum;
 use duractor_admin::api::{
-    Backups, Machine, NodeDiagnostics, PerNode, SiteRole, SiteStatus, Status,
+    Backups, Health, Machine, NodeDiagnostics, PerNode, SiteRole, SiteStatus, Status,
 };
 use futures_util::future::try_join;
 use serde::de::DeserializeOwned;
 use serde_json::json;
+use tokio::time::{Instant, sleep};
 
 pub(crate) use self::checks::{examine, expiry};
 use self::{
@@ -30,12 +33,33 @@ use crate::{
 
 type Outcome = std::result::Result<Vec<Finding>, Skipped>;
 
+/// For how long after a restart the status can be wrong for a moment. `failures_survived` lags, and
+/// a shard briefly has no leader when its leadership returns.
+const SETTLING_MS: u64 = 60_000;
+/// How long such a status is read again before it is believed.
+const PATIENCE: Duration = Duration::from_secs(3);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Reads the status and the measurements. Soon after a restart, confirms a bad status.
+async fn measure(client: &Client) -> Result<(Status, PerNode<NodeDiagnostics>)> {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        let status = client.get::<Status>(Route::api("cluster/status"));
+        let measured = client.get::<PerNode<NodeDiagnostics>>(Route::api("cluster/diagnostics"));
+        let (status, measured) = try_join(status, measured).await?;
+        let (status, measured) = (status.value, measured.value);
+        let is_bad = status.failures_survived == 0 || status.health != Health::Healthy;
+        let is_settling =
+            measured.nodes.len() > 1 && load::since_restart_ms(&measured.nodes) < SETTLING_MS;
+        if !(is_bad && is_settling) || Instant::now() >= deadline {
+            return Ok((status, measured));
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
 pub(crate) async fn run(client: &Client, out: &Output) -> Result {
-    let status = client.get::<Status>(Route::api("cluster/status"));
-    let measured = client.get::<PerNode<NodeDiagnostics>>(Route::api("cluster/diagnostics"));
-    let (status, measured) = try_join(status, measured).await?;
-    let status = status.value;
-    let measured = measured.value;
+    let (status, measured) = measure(client).await?;
     let mut findings = examine(&status, &measured);
     let mut skipped = unmeasured(&measured);
     let mut skip = |check, why: &str| skipped.push(Skipped { check, message: why.to_owned() });
@@ -73,6 +97,8 @@ async fn examine_activity(
     status: &Status,
     nodes: &[NodeDiagnostics],
 ) -> Vec<Outcome> {
+    let since_restart_ms = load::since_restart_ms(nodes);
+    let commands = |top| load::commands(top, since_restart_ms);
     let machines = |all: PerNode<Machine>| all.nodes.iter().flat_map(load::machine).collect();
     let erasures = |all| background::erasures(all, status.at_ms);
     let deliveries = async {
@@ -87,7 +113,7 @@ async fn examine_activity(
     };
     let asked = tokio::join!(
         ask(client, Check::Machines, "cluster/machines", machines),
-        ask(client, Check::Commands, "cluster/top", load::commands),
+        ask(client, Check::Commands, "cluster/top", commands),
         ask(client, Check::Projections, "projections", background::projections),
         ask(client, Check::PendingWork, "erasures", erasures),
         ask(client, Check::PendingWork, "transactions", background::transactions),
@@ -96,7 +122,8 @@ async fn examine_activity(
         deliveries,
     );
     let asked = <[_; 8]>::from(asked).into_iter();
-    let own = nodes.iter().flat_map(|it| load::logged(it).chain(background::calls(it)));
+    let own =
+        nodes.iter().flat_map(|it| load::logged(it, since_restart_ms).chain(background::calls(it)));
     asked.chain([Ok(own.chain(background::rebalancing(status)).collect())]).collect()
 }
 

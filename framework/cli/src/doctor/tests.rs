@@ -273,7 +273,22 @@ fn logged_errors_are_reported_for_longer_than_warnings() {
     let mut node = healthy()["nodes"][0].take();
     node["logged"] = json!([line(true, 300_000), line(true, 700_000), line(false, 300_000)]);
     let expected = "node 1 logged 5 min ago (2 times in all): m".to_owned();
-    assert_eq!(graded(super::load::logged(&parsed(node))), [(Severity::Error, expected)]);
+    assert_eq!(graded(super::load::logged(&parsed(node), u64::MAX)), [(Severity::Error, expected)]);
+}
+
+#[test]
+fn restart_explains_earlier_warnings_but_no_error() {
+    let line =
+        |error, age_ms| json!({ "error": error, "message": "m", "count": 1, "age_ms": age_ms });
+    let mut nodes = healthy()["nodes"].take();
+    let mut solved = line(false, 1_000);
+    solved["message"] = json!("cluster problem detected");
+    nodes[0]["logged"] = json!([line(true, 9_000), line(false, 9_000), line(false, 2_000), solved]);
+    (nodes[0]["ready_for_ms"], nodes[2]["ready_for_ms"]) = (json!(HOUR), json!(5_000));
+    let nodes: Vec<_> = parsed(nodes);
+    let found = graded(super::load::logged(&nodes[0], super::load::since_restart_ms(&nodes)));
+    let logged = |age| format!("node 1 logged {age} s ago (1 time in all): m");
+    assert_eq!(found, [(Error, logged(9)), (Warning, logged(2))]);
 }
 
 #[test]

@@ -787,7 +787,9 @@ impl ClusterContext {
             problems.remove(about);
             return;
         };
-        if problems.get(about).is_none_or(|(known, _)| *known != what) {
+        // The node's tasks fail one by one as it shuts down.
+        let is_stopping = self.stopping.load(Ordering::Relaxed);
+        if !is_stopping && problems.get(about).is_none_or(|(known, _)| *known != what) {
             tracing::warn!(about, what, "cluster problem detected");
         }
         problems.insert(about.to_owned(), (what, until));

@@ -63,6 +63,8 @@ use crate::{
 /// The interval at which an essentially unchanged balance status is resent. The next leader
 /// continues from a status received in the last 2 seconds, and an election uses part of that time.
 const OVERVIEW_INTERVAL: Duration = Duration::from_millis(500);
+/// How long ticks must fail before that is reported. One can fail at any handoff of shard 0.
+const FAILURE_GRACE: Duration = Duration::from_millis(500);
 
 /// A message to the manager.
 pub(crate) enum ManagerMessage {
@@ -106,6 +108,8 @@ pub(crate) struct ManagerState {
     offer: Option<Offer>,
     /// Whether this node led shard 0 at the last tick.
     leading: bool,
+    /// Since when every tick has failed.
+    failing_since: Option<Instant>,
     prober: Prober,
     link_prober: LinkProber,
     candidate: Candidate,
@@ -137,6 +141,7 @@ impl Manager {
             last_overview: None,
             offer: None,
             leading: false,
+            failing_since: None,
             prober: Prober::default(),
             link_prober: LinkProber::default(),
             candidate: Candidate::default(),
@@ -156,7 +161,10 @@ impl Manager {
             ManagerMessage::Tick => {
                 state.ticking.store(false, Ordering::Relaxed);
                 let problem = state.tick().await.err().map(|error| error.to_string());
-                state.shared.problem("the cluster state", problem);
+                let since = state.failing_since.unwrap_or_else(Instant::now);
+                state.failing_since = problem.is_some().then_some(since);
+                let lasts = since.elapsed() >= FAILURE_GRACE;
+                state.shared.problem("the cluster state", problem.filter(|_| lasts));
             }
             ManagerMessage::Asked { from, id, request } => state.answer(from, id, request).await,
             ManagerMessage::Local { request, reply } => {

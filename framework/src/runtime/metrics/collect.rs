@@ -189,6 +189,11 @@ fn journal(out: &mut Collected, shared: &NodeContext, cluster: Option<&ClusterSt
     for stats in &stats.replicas {
         out.with("shard", stats.shard.0, |out| replica(out, stats, cluster));
     }
+    // With a database, there are no replicas, and the holder of a shard's lease is its leader.
+    let leased = cluster.filter(|it| it.replication == 0 && stats.replicas.is_empty());
+    for group in leased.into_iter().flat_map(|it| &it.groups) {
+        out.with("shard", group.shard, |out| out.gauge(names::LEADERLESS, group.leader.is_none()));
+    }
 }
 
 fn replica(out: &mut Collected, stats: &ReplicaStats, cluster: Option<&ClusterStatus>) {

@@ -13,7 +13,7 @@ const OF_THE_MACHINE: [&str; 4] = [
     "DuractorSlowDisk",
 ];
 
-fn shipped(name: &str) -> PathBuf {
+pub(super) fn shipped(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/monitoring").join(name)
 }
 
