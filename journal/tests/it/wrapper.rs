@@ -122,6 +122,7 @@ capabilities! {
     start_scrub() -> bool;
     purger() -> Option<&dyn Purger>;
     tier() -> Option<&dyn duractor_journal::tier::Tier>;
+    directory() -> Option<std::sync::Arc<dyn duractor_journal::origin::Directory>>;
     stats() -> Option<JournalStats>;
     skip_to(entity: &EntityId = &entity(), to: Seq = Seq(5), epoch: Term = Term(4)) -> Pending<()>;
     on_all_voters(shard: ShardId = SHARD) -> Pending<()>;
