@@ -70,6 +70,10 @@ pub(crate) struct Entry {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) generation: Generation,
     pub(crate) shape: Shape,
+    /// Whether a release reads this version of a reply with an upcast. A copy of the entry without
+    /// this mark follows when the first release without the upcast starts.
+    #[serde(default, rename = "upcast", skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_upcast: bool,
 }
 
 /// The role of a type, which determines what may change in it.
@@ -124,7 +128,8 @@ impl Declared {
     }
 
     pub(crate) fn entry(&self, generation: Generation) -> Entry {
-        Entry { key: self.key.clone(), generation, shape: self.shape.clone() }
+        let is_upcast = self.role == Role::OldReply;
+        Entry { key: self.key.clone(), generation, shape: self.shape.clone(), is_upcast }
     }
 }
 
@@ -190,18 +195,18 @@ impl Catalog {
     }
 
     /// Returns the recorded replies that a release cannot read, because it is the first to raise
-    /// their version and has no upcast. Each comes with the conflict that it is if it is stored.
+    /// their version without an upcast, or to remove that upcast. Each comes with the conflict that
+    /// it is if it is stored.
     pub(crate) fn dropped_replies(&self, declared: &[Declared]) -> Vec<(&Key, SchemaConflict)> {
         let mut dropped = Vec::new();
         for new in declared.iter().filter(|it| it.role == Role::Payload) {
-            let (Subject::Reply { name, .. }, None) = (&new.key.subject, self.newest(&new.key))
-            else {
-                continue;
-            };
+            let Subject::Reply { name, .. } = &new.key.subject else { continue };
+            let is_raised = self.newest(&new.key).is_none();
             let subject = Subject::Reply { name: name.clone(), version: 0 };
             let first = Key { kind: new.key.kind.clone(), subject };
             for (key, entries) in self.0.range::<Key, _>(&first..&new.key) {
                 if let (Subject::Reply { version, .. }, Some(old)) = (&key.subject, entries.last())
+                    && (is_raised || old.is_upcast)
                     && !declared.iter().any(|it| it.key == *key)
                 {
                     dropped.push((key, SchemaConflict::dropped(new, *version, &old.shape)));
@@ -209,6 +214,16 @@ impl Catalog {
             }
         }
         dropped
+    }
+
+    /// Returns the entries that record which upcasts a release has added or removed.
+    pub(crate) fn changed_upcasts(&self, declared: &[Declared]) -> Vec<Entry> {
+        let old = declared.iter().filter(|it| it.role == Role::OldReply);
+        let added = old.filter(|it| matches!(self.judge(it), Verdict::Recorded));
+        let added = added.filter_map(|it| self.newest(&it.key)).filter(|it| !it.is_upcast);
+        let removed = self.dropped_replies(declared).into_iter();
+        let removed = removed.filter_map(|(key, _)| self.newest(key)).filter(|it| it.is_upcast);
+        added.chain(removed).map(|it| Entry { is_upcast: !it.is_upcast, ..it.clone() }).collect()
     }
 
     pub(crate) fn judge(&self, declared: &Declared) -> Verdict {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     codec::{
         CodecError,
-        command::{Command, decode_reply, encode_reply},
+        command::{Command, ReplyUpcasts, decode_reply, encode_reply},
         shape::layout::Layout,
     },
     entity::system_state::Call,
@@ -114,10 +114,10 @@ fn encode<A: Command>(
 }
 
 /// A name that is composed at compile time: its padded bytes, and its length.
-struct Name([u8; 2 * MAX_NAME_BYTES + INFIX.len()], usize);
+pub(crate) struct Name([u8; 2 * MAX_NAME_BYTES + INFIX.len()], usize);
 
 impl Name {
-    const fn of(mut parts: &[&str]) -> Self {
+    pub(crate) const fn of(mut parts: &[&str]) -> Self {
         let mut name = Self([0; _], 0);
         while let [part, rest @ ..] = parts {
             let free = name.0.split_at_mut(name.1).1;
@@ -127,7 +127,7 @@ impl Name {
         name
     }
 
-    const fn as_str(&self) -> &str {
+    pub(crate) const fn as_str(&self) -> &str {
         match str::from_utf8(self.0.split_at(self.1).0) {
             Ok(name) => name,
             Err(_) => SUFFIX,
@@ -209,6 +209,10 @@ impl<C: Command, A: Command> Command for Resumed<C, A> {
 
     fn layouts() -> Vec<Layout> {
         A::layouts()
+    }
+
+    fn reply_upcasts(all: &mut impl ReplyUpcasts<Self::Reply>) {
+        C::reply_upcasts(all);
     }
 
     fn debug_reply(reply: &C::Reply) -> &dyn fmt::Debug {

@@ -11,6 +11,7 @@ use crate::{
     codec::command::Command,
     entity::{
         activity_result::Finished,
+        call_options::CallOptions,
         command_set::check_known,
         context::SideEffectContext,
         delivery_outcome::{self, Outcome},
@@ -100,6 +101,16 @@ macro_rules! parts {
         {
             self.effect.requests.push(call::<E, Finished<A>, A>(&input));
             self
+        }
+
+        /// Makes a [`call`](Self::call) with its own timeouts and retries.
+        pub fn call_with<A: Command>(self, input: A, options: CallOptions) -> Self
+        where
+            E: Handle<Finished<A>>,
+        {
+            let mut this = self.call(input);
+            this.effect.requests.push(SystemRequest::Configure(options));
+            this
         }
 
         /// Cancels the [calls](Self::call) of earlier commands whose input `matches`.

@@ -106,8 +106,8 @@ impl HandoffHooks for Entities {
             if !finished {
                 tracing::warn!(
                     shard = shard.0,
-                    "singletons did not finish before the handoff deadline \
-                                        and will be aborted"
+                    "singletons or activities did not finish before the handoff deadline and will \
+                     be aborted"
                 );
             }
             let number = self.handoffs.fetch_add(1, Relaxed);

@@ -340,6 +340,32 @@ impl SystemCommand for ChangeCall {
     }
 }
 
+/// The way in which an entity is removed from outside.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Removal {
+    Deletion,
+    Erasure,
+}
+
+/// The function that lets an entity tell others of its removal, just before that happens. A service
+/// declares it as its state.
+pub(crate) struct BeforeRemoval(
+    pub(crate)  for<'a> fn(
+        &'a Arc<EntityRegistry>,
+        &'a EntityId,
+        Removal,
+    ) -> BoxFuture<'a, Result<(), AskError>>,
+);
+
+/// Runs [`BeforeRemoval`].
+pub(crate) async fn announce_removal(
+    kind: &Arc<EntityRegistry>,
+    id: &EntityId,
+    removal: Removal,
+) -> Result<(), AskError> {
+    (kind.shared.state::<BeforeRemoval>().0)(kind, id, removal).await
+}
+
 /// Deletes the entity. Returns `false` if it did not exist.
 pub(crate) async fn delete(
     kind: &Arc<EntityRegistry>,

@@ -1,5 +1,5 @@
 //! Tracks a shard's singletons on this node, so that a handoff or a shutdown can wait for them to
-//! finish.
+//! finish. The running attempts of activities count as singletons here.
 //!
 //! They finish while the node still owns the shard, so no other node runs them at the same time and
 //! their last commands still get replies.
@@ -88,7 +88,13 @@ pub(crate) struct Running(Arc<SingletonTracker>);
 
 impl Drop for Running {
     fn drop(&mut self) {
-        self.0.change(|inner| inner.running -= 1);
+        let mut inner = lock(&self.0.inner);
+        inner.running -= 1;
+        let is_awaited = inner.endings > 0;
+        drop(inner);
+        if is_awaited {
+            self.0.changed.notify_waiters();
+        }
     }
 }
 

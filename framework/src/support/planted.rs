@@ -122,5 +122,11 @@ duractor_journal::planted_bugs! {
         SeatNeverExpires,
         /// The retry of a command that waits for a call is handled as a new command.
         RetryCallsAgain,
+        /// Each continuation of a workflow derives its idempotency keys from a new seed.
+        KeysReseeded,
+        /// A workflow's steps that wait for a later batch are taken for a change of its code.
+        QueueUnmarked,
+        /// A continuation forgets the children and calls that its run must stop.
+        OwnedWorkForgotten,
     }
 }

@@ -83,6 +83,10 @@ impl StateMachine {
             Denied::Limit(what, limit) => self.limit(what, limit),
             Denied::Error(error) => Halt::Refuse(error),
         })?;
+        let (needed, level) = (granted.iter().filter_map(Reserved::level).max(), (rules.level)());
+        if let Some(needed) = needed.filter(|needed| *needed > level) {
+            return Err(Halt::Refuse(AskError::needs_level(needed, level)));
+        }
         self.check_backlogs(rules, &granted, is_accepted)?;
         Ok(granted)
     }

@@ -28,7 +28,7 @@ use crate::{
         error::AskError,
         system_state::{
             DedupResult, Origin, Reserved,
-            activities::{Sender, WAITER_LEVEL, Waiter},
+            activities::{Sender, Waiter},
         },
     },
 };
@@ -113,9 +113,6 @@ impl StateMachine {
             }
         }
         let Some(waiter) = effect.waiter() else { return Ok(wait) };
-        if self.context.level < WAITER_LEVEL {
-            return Err(Halt::Refuse(AskError::needs_level(WAITER_LEVEL, self.context.level)));
-        }
         let command = wait.ends.as_ref().map_or(envelope.name(), |(_, earlier)| &earlier.command);
         if waiter.command != command {
             let missing = format!("Resumed<{command}, _>");

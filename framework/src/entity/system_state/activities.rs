@@ -2,16 +2,23 @@
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
+use bytes::Bytes;
 use duractor_journal::{EntityId, RequestId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{Section, call::Call, timetable::Timetable};
-use crate::support::counted::Counted;
+use crate::{entity::call_options::CallOptions, support::counted::Counted};
 
 /// The cluster level from which every member can replay the events of activities.
 pub(crate) const ACTIVITY_LEVEL: u16 = 7;
 /// The cluster level from which every member can replay a command that waits for a call.
 pub(crate) const WAITER_LEVEL: u16 = 9;
+/// The cluster level from which every member can read a call's [`Details`].
+pub(crate) const DETAILS_LEVEL: u16 = 9;
+
+/// The name of a call that no activity executes. It is due only once it is stopped, usually with
+/// [`Stop::Answered`]. A command waits for such a call in order to get its reply from a later one.
+pub(crate) const PROMISE: &str = "(promise)";
 
 /// The start of a call's last error if its entity has rejected the result. This text is stored.
 pub(crate) const REJECTED: &str = "the entity cannot handle the result";
@@ -38,6 +45,17 @@ pub(crate) struct PendingCall {
     /// The command that waits for the result. It is stored separately.
     #[serde(skip)]
     pub(crate) waiter: Option<Arc<Waiter>>,
+    /// They are stored separately too.
+    #[serde(skip)]
+    pub(crate) details: Option<Box<Details>>,
+}
+
+/// What only some calls have. This type is stored, so its fields must stay in this order.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Details {
+    pub(crate) options: CallOptions,
+    /// The newest checkpoint of an attempt, as JSON.
+    pub(crate) checkpoint: Option<Bytes>,
 }
 
 impl PendingCall {
@@ -73,6 +91,8 @@ pub(crate) enum Sender {
 pub(crate) enum Stop {
     Cancelled,
     ByOperator(String),
+    /// The entity itself has given a [promise](PROMISE) this reply.
+    Answered(Bytes),
 }
 
 /// A failed attempt that is followed by another. This type is stored.
@@ -127,6 +147,20 @@ impl Activities {
         (!waiters.is_empty()).then_some(Section::Waiters { waiters })
     }
 
+    /// Returns the section for the calls' details, if there are any.
+    pub(super) fn details(&self) -> Option<Section> {
+        let all = self.pending.iter();
+        let all = all.filter_map(|(number, call)| Some((*number, *call.details.clone()?)));
+        let details: Vec<_> = all.collect();
+        (!details.is_empty()).then_some(Section::CallDetails { details })
+    }
+
+    pub(super) fn change_details(&mut self, number: u64, change: impl FnOnce(&mut Details)) {
+        if let Some(call) = self.pending.get_mut(&number) {
+            change(call.details.get_or_insert_default());
+        }
+    }
+
     pub(super) fn add_waiter(&mut self, number: u64, waiter: Waiter) {
         let Some(call) = self.pending.get_mut(&number) else { return };
         if waiter.is_exclusive && call.wants_result {
@@ -154,7 +188,9 @@ impl Activities {
     }
 
     fn insert(&mut self, number: u64, call: PendingCall) {
-        self.timetable.insert((call.due, number), call.revision);
+        if call.stop.is_some() || call.input.command != PROMISE {
+            self.timetable.insert((call.due, number), call.revision);
+        }
         self.pending.insert(number, Counted(call));
     }
 
@@ -177,6 +213,7 @@ impl Activities {
             stop: None,
             wants_result: true,
             waiter: None,
+            details: None,
         };
         self.insert(number, call);
     }

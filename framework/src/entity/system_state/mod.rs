@@ -41,7 +41,8 @@ use duractor_journal::{EntityId, Seq, Timestamp};
 
 use self::{
     activities::{
-        Activities, CallKey, FailedAttempt, PendingCall, Sender, Stop, WAITER_LEVEL, Waiter,
+        Activities, CallKey, DETAILS_LEVEL, Details, FailedAttempt, PendingCall, Sender, Stop,
+        WAITER_LEVEL, Waiter,
     },
     deletion::LastDeletion,
     held::Preparations,
@@ -61,7 +62,7 @@ pub(crate) use self::{
 use crate::{
     Event,
     codec::CodecError,
-    entity::{multi_site::stamp::Clock, settings::EntitySettings},
+    entity::{call_options::CallOptions, multi_site::stamp::Clock, settings::EntitySettings},
     support::counted::Counted,
 };
 
@@ -132,6 +133,28 @@ pub(crate) enum Reserved {
     /// The command that made the call waits for it, and gets its reply when the call ends.
     #[event(name = "duractor.call-awaited")]
     CallAwaited { number: u64, waiter: Waiter },
+    /// The call overrides its activity's settings.
+    #[event(name = "duractor.call-configured")]
+    CallConfigured { number: u64, options: CallOptions },
+    /// An attempt of the call has left a checkpoint for the next one.
+    #[event(name = "duractor.call-checkpointed")]
+    CallCheckpointed { number: u64, value: Bytes },
+    /// More calls were cancelled than a batch could have events. Their revisions follow `after`.
+    #[event(name = "duractor.calls-cancelled")]
+    CallsCancelled { numbers: Vec<u64>, after: u64 },
+}
+
+impl Reserved {
+    /// Returns the cluster level that the event needs, if that is above the level of calls.
+    pub(crate) fn level(&self) -> Option<u16> {
+        match self {
+            Self::CallAwaited { .. } => Some(WAITER_LEVEL),
+            Self::CallConfigured { .. }
+            | Self::CallCheckpointed { .. }
+            | Self::CallsCancelled { .. } => Some(DETAILS_LEVEL),
+            _ => None,
+        }
+    }
 }
 
 /// One component of the system state, as stored in a snapshot.
@@ -156,6 +179,9 @@ enum Section {
     Waiters { waiters: Vec<(u64, Waiter)> },
     #[event(name = "metadata")]
     Metadata { inherited: Inherited },
+    /// Follows `Activities`.
+    #[event(name = "call-details")]
+    CallDetails { details: Vec<(u64, Details)> },
 }
 
 /// An encoded section: its name, version and fields.
@@ -165,6 +191,7 @@ pub(crate) type Packed = (String, u16, Bytes);
 pub(crate) fn section_level((name, ..): &Packed) -> Option<u16> {
     match name.as_str() {
         "waiters" => Some(WAITER_LEVEL),
+        "call-details" => Some(DETAILS_LEVEL),
         "metadata" => Some(METADATA_LEVEL),
         _ => None,
     }
@@ -333,6 +360,17 @@ impl SystemState {
             }
             Reserved::CallEnded { number } => activities.end(number),
             Reserved::CallAwaited { number, waiter } => activities.add_waiter(number, waiter),
+            Reserved::CallConfigured { number, options } => {
+                activities.change_details(number, |details| details.options = options);
+            }
+            Reserved::CallCheckpointed { number, value } => {
+                activities.change_details(number, |details| details.checkpoint = Some(value));
+            }
+            Reserved::CallsCancelled { numbers, after } => {
+                for (number, revision) in numbers.into_iter().zip(after + 1..) {
+                    activities.change(number, revision, Some(Stop::Cancelled));
+                }
+            }
         }
     }
 
@@ -346,6 +384,7 @@ impl SystemState {
         }
         sections.extend((activities.last > 0).then(|| activities.section()));
         sections.extend(activities.waiters());
+        sections.extend(activities.details());
         let deletion = |LastDeletion { at, marked }| Section::Deletion { at, marked };
         sections.extend(parts.deletion.map(deletion));
         sections.extend(self.clock().map(|clock| Section::Sites { clock: clock.clone() }));
@@ -382,6 +421,11 @@ impl SystemState {
                     Section::Waiters { waiters } => {
                         for (number, waiter) in waiters {
                             parts.activities.add_waiter(number, waiter);
+                        }
+                    }
+                    Section::CallDetails { details } => {
+                        for (number, stored) in details {
+                            parts.activities.change_details(number, |details| *details = stored);
                         }
                     }
                     Section::Metadata { inherited } => parts.inherited = inherited,

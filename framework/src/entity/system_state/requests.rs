@@ -13,7 +13,7 @@ use super::{
     outbox::floor,
     reminders::Reminders,
 };
-use crate::entity::{error::AskError, settings::EntitySettings};
+use crate::entity::{call_options::CallOptions, error::AskError, settings::EntitySettings};
 
 /// A change to the system state that an effect requests.
 #[derive(Debug, Clone)]
@@ -40,6 +40,8 @@ pub(crate) enum SystemRequest {
     },
     /// Makes the command wait for the call that precedes this request.
     Await(Box<Waiter>),
+    /// Gives options to the call that precedes this request.
+    Configure(CallOptions),
     CancelCalls(CallFilter),
     /// Makes a call due at once, and stops it if `stop` is set.
     ChangeCall {
@@ -88,6 +90,12 @@ pub(crate) enum WorkItem {
 
 /// The maximum length of a reminder's name in bytes.
 const MAX_NAME: usize = 255;
+/// The most calls that are cancelled with an event each, which every release can read.
+const MAX_SEPARATE_CANCELLATIONS: usize = 1_024;
+
+fn cancellation((number, revision): (u64, u64)) -> Reserved {
+    Reserved::CallChanged { number, revision, stop: Some(Stop::Cancelled) }
+}
 
 /// The reason why a requested change is denied.
 #[derive(Debug)]
@@ -183,15 +191,19 @@ impl SystemState {
                     Reserved::Called { number: call, key: key.unwrap_or_default(), input }
                 }
                 SystemRequest::Await(it) => Reserved::CallAwaited { number: call, waiter: *it },
+                SystemRequest::Configure(options) => {
+                    Reserved::CallConfigured { number: call, options }
+                }
                 SystemRequest::CancelCalls(CallFilter(matches)) => {
-                    for (&number, pending) in self.calls() {
-                        if pending.stop.is_none() && matches(&pending.input) {
-                            call += 1;
-                            let stop = Some(Stop::Cancelled);
-                            events.push(Reserved::CallChanged { number, revision: call, stop });
-                        }
+                    let open = self.calls().iter().filter(|(_, it)| it.stop.is_none());
+                    let open = open.filter(|(_, it)| matches(&it.input));
+                    let (numbers, after) = (Vec::from_iter(open.map(|it| *it.0)), call);
+                    call += numbers.len() as u64;
+                    if numbers.len() <= MAX_SEPARATE_CANCELLATIONS {
+                        events.extend(numbers.into_iter().zip(after + 1..).map(cancellation));
+                        continue;
                     }
-                    continue;
+                    Reserved::CallsCancelled { numbers, after }
                 }
                 SystemRequest::ChangeCall { number, stop } => {
                     call += 1;

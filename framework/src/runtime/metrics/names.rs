@@ -59,7 +59,9 @@ names! {
     WORKFLOWS_STARTED = "duractor_workflows_started_total": "Runs of a workflow that started.";
     WORKFLOWS_CONTINUED = "duractor_workflows_continued_total": "Times that a run continued as new.";
     WORKFLOWS_FINISHED = "duractor_workflows_finished_total": "Runs whose function returned.";
-    WORKFLOWS_TERMINATED = "duractor_workflows_terminated_total": "Runs that an operator ended.";
+    WORKFLOWS_TERMINATED = "duractor_workflows_terminated_total": "Runs that were terminated.";
+    WORKFLOWS_SLOWED = "duractor_workflows_slowed_total":
+        "Seconds for which cancelled runs were held back, because they keep waiting.";
     WORKFLOWS_QUARANTINED = "duractor_workflows_quarantined": "Runs that are quarantined.";
     DELETIONS = "duractor_entities_deleted_total": "Entities that were deleted.";
     RECLAIMED = "duractor_shards_reclaimed_total":

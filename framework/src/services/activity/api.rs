@@ -3,11 +3,17 @@
 use std::{sync::Arc, time::Duration};
 
 use duractor_journal::EntityId;
+use serde::{Serialize, de::DeserializeOwned};
 
 use super::signals::{Interruption, Signals};
 use crate::{
-    entity::erased_effect::BoxError, net::framing::short, runtime::node_context::NodeSlot,
+    entity::{erased_effect::BoxError, system_state::activities::PendingCall},
+    net::framing::short,
+    runtime::node_context::NodeSlot,
 };
+
+/// The most bytes in a checkpoint.
+const MAX_CHECKPOINT_BYTES: usize = 65_536;
 
 /// How a node runs the calls to one activity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,7 +58,8 @@ impl ActivitySettings {
     /// and for their results to be committed. Defaults to 5 s, and is limited to half of the node's
     /// [`shutdown_timeout`](crate::NodeBuilder::shutdown_timeout).
     ///
-    /// An attempt that takes longer is dropped, and repeated by the shard's next owner.
+    /// A planned move of a shard, as in a drain, waits too, but for at most 5 s. An attempt that
+    /// takes longer is dropped, and repeated by the shard's next owner.
     pub fn shutdown_grace(self, shutdown_grace: Duration) -> Self {
         Self { shutdown_grace, ..self }
     }
@@ -74,6 +81,17 @@ impl ActivitySettings {
     /// Sets how many attempts run at once on a node. Defaults to 64; the minimum is 1.
     pub fn concurrency(self, attempts: usize) -> Self {
         Self { concurrency: attempts.clamp(1, 1 << 20), ..self }
+    }
+
+    /// Returns the settings of a call, which may override these.
+    pub(super) fn of(self, call: &PendingCall) -> Self {
+        let Some(options) = call.details.as_ref().map(|it| it.options) else { return self };
+        Self {
+            timeout: options.timeout.unwrap_or(self.timeout),
+            heartbeat_timeout: options.heartbeat_timeout.or(self.heartbeat_timeout),
+            max_attempts: options.max_attempts.or(self.max_attempts),
+            ..options.backoff.map_or(self, |(first, max)| self.backoff(first, max))
+        }
     }
 
     /// Returns whether this many failures leave no further attempt.
@@ -158,6 +176,37 @@ impl Attempt {
         self.signals.heartbeat();
     }
 
+    /// Sends a [`heartbeat`](Self::heartbeat) with a checkpoint, from which a later attempt of this
+    /// call can [continue](Self::checkpoint). This does not wait, and works on any thread.
+    ///
+    /// The newest checkpoint is stored when the attempt fails or is interrupted, and every 5 s while
+    /// it runs. After a crash, the next attempt therefore repeats up to 5 s of work. Nothing is
+    /// stored while a member of the cluster runs a release without checkpoints.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the checkpoint cannot be serialized as JSON, or then has more than 64 KiB.
+    pub fn heartbeat_with(&self, checkpoint: &impl Serialize) -> Result<(), ActivityError> {
+        self.heartbeat();
+        let json = serde_json::to_vec(checkpoint)
+            .map_err(|error| format!("cannot serialize the checkpoint: {error}"))?;
+        if json.len() > MAX_CHECKPOINT_BYTES {
+            let (bytes, limit) = (json.len(), MAX_CHECKPOINT_BYTES);
+            return Err(
+                format!("the checkpoint has {bytes} bytes, but the limit is {limit}").into()
+            );
+        }
+        self.signals.set_checkpoint(json.into());
+        Ok(())
+    }
+
+    /// Returns the call's newest [checkpoint](Self::heartbeat_with). Returns `None` if there is
+    /// none, or if it has another type, so that the attempt starts from the beginning.
+    #[must_use]
+    pub fn checkpoint<T: DeserializeOwned>(&self) -> Option<T> {
+        serde_json::from_slice(&self.signals.checkpoint()?).ok()
+    }
+
     /// Returns the reason why the attempt should stop early, if there is one. See
     /// [`interrupted`](Self::interrupted).
     #[must_use]
@@ -170,7 +219,8 @@ impl Attempt {
     ///
     /// The attempt may continue, and its reply or final error still reaches the entity. If it
     /// returns another error after it has seen the interruption, that does not count as a failed
-    /// attempt: a cancelled call ends as cancelled, and after a shutdown the attempt is repeated.
+    /// attempt: a cancelled call ends as cancelled, and after a shutdown or a move the attempt is
+    /// repeated.
     ///
     /// # Examples
     ///
@@ -179,13 +229,13 @@ impl Attempt {
     /// # async fn upload(part: u32) -> std::io::Result<()> { Ok(()) }
     ///
     /// async fn upload_all(parts: u32, attempt: Attempt) -> Result<(), ActivityError> {
-    ///     for part in 0..parts {
+    ///     for part in attempt.checkpoint().unwrap_or(0)..parts {
     ///         tokio::select! {
     ///             biased;
     ///             reason = attempt.interrupted() => return Err(reason.into()),
     ///             result = upload(part) => result?,
     ///         }
-    ///         attempt.heartbeat();
+    ///         attempt.heartbeat_with(&(part + 1))?;
     ///     }
     ///     Ok(())
     /// }

@@ -24,6 +24,7 @@
 //!   this release cannot decode the input, the call ends without a result and an error is logged.
 
 mod api;
+mod checkpoint;
 mod drain;
 mod report;
 mod runner;
@@ -40,10 +41,13 @@ pub use self::{
     api::{ActivityError, ActivitySettings, Attempt, with_state},
     signals::Interruption,
 };
-pub use crate::entity::activity_result::{ActivityFailure, Finished, Resumed};
+pub use crate::entity::{
+    activity_result::{ActivityFailure, Finished, Resumed},
+    call_options::CallOptions,
+};
 use crate::{
     codec::{catalog::Subject, command::Command},
-    entity::activity_result::activity_of,
+    entity::{activity_result::activity_of, system_state::activities::PROMISE},
     runtime::{
         actor::work::CallHooks,
         error::NodeError,
@@ -88,7 +92,7 @@ impl Service for ActivityService {
             run: |call| Box::pin(work::run(call)),
             longest_delay: |shared, call| {
                 let runner = shared.state::<Runners>().0.get(call.input.command.as_str())?;
-                Some(runner.settings.delay(call.failures.saturating_sub(1), 0))
+                Some(runner.settings.of(call).delay(call.failures.saturating_sub(1), 0))
             },
         });
         node.metrics.push(|out, shared| {
@@ -101,7 +105,8 @@ impl Service for ActivityService {
     fn check(&mut self, declared: &Declarations) -> Result<(), NodeError> {
         self.missing = declared.shapes.iter().find_map(|shape| {
             let Subject::Reply { name, .. } = &shape.key.subject else { return None };
-            let activity = activity_of(name).filter(|it| !self.runners.0.contains_key(it))?;
+            let is_missing = |it: &&str| *it != PROMISE && !self.runners.0.contains_key(it);
+            let activity = activity_of(name).filter(is_missing)?;
             Some((shape.key.kind.clone(), activity.to_owned()))
         });
         self.duplicate.map_or(Ok(()), |activity| Err(NodeError::DuplicateActivity { activity }))

@@ -17,10 +17,11 @@ use crate::{
 
 /// Returns the result of a call that was stopped.
 pub(super) fn stopped(stop: &Stop) -> RawResult {
-    Err(match stop {
-        Stop::Cancelled => ActivityFailure::Cancelled,
-        Stop::ByOperator(reason) => ActivityFailure::ByOperator(reason.clone()),
-    })
+    match stop {
+        Stop::Cancelled => Err(ActivityFailure::Cancelled),
+        Stop::ByOperator(reason) => Err(ActivityFailure::ByOperator(reason.clone())),
+        Stop::Answered(reply) => Ok(reply.clone()),
+    }
 }
 
 /// Ends the call with this result, or with a failure if the entity rejects it and waiting is of no

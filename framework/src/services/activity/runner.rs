@@ -22,6 +22,7 @@ use tokio::{
 
 use super::{
     api::{ActivityError, ActivitySettings, Attempt},
+    checkpoint::keep_saving,
     drain::Drain,
     signals::{EndOnDrop, Interruption},
 };
@@ -30,13 +31,14 @@ use crate::{
     entity::{
         activity_result::{ActivityFailure, RawResult},
         erased_effect::panic_text,
-        system_state::Call,
+        system_state::{Call, activities::PendingCall},
     },
     runtime::{
-        actor::work::CallControl,
+        actor::work::CallWork,
         metrics::{collect::Collected, names, series::Value},
         node_context::NodeContext,
     },
+    sharding::singleton_tracker::SingletonTracker,
     support::locks::lock,
 };
 
@@ -137,19 +139,21 @@ impl Runner {
     /// Runs the function once. A panic or a timeout is an error that can be retried.
     pub(super) async fn attempt(
         &self,
-        input: &Call,
+        work: &CallWork,
         attempt: Attempt,
-        control: &CallControl,
+        handoffs: &SingletonTracker,
     ) -> Attempted {
         self.attempts.fetch_add(1, Relaxed);
-        let ActivitySettings { timeout: limit, heartbeat_timeout, .. } = self.settings;
-        let signals = attempt.signals.clone();
+        let ActivitySettings { timeout: limit, heartbeat_timeout, .. } =
+            self.settings.of(&work.call);
+        let (input, signals) = (&work.call.input, attempt.signals.clone());
         let _ending = EndOnDrop(&signals);
         let interrupt = async {
             signals.interrupt(tokio::select! {
                 biased;
-                () = control.stopped() => Interruption::Cancelled,
+                () = work.control.stopped() => Interruption::Cancelled,
                 () = self.drain.closed() => Interruption::ShuttingDown,
+                () = handoffs.ending() => Interruption::Moving,
             });
             std::future::pending::<Attempted>().await
         };
@@ -161,6 +165,7 @@ impl Runner {
             result = run => result.unwrap_or_else(|panic| {
                 retry(format!("the activity panicked: {}", panic_text(&*panic)))
             }),
+            never = keep_saving(work, &signals) => never,
             () = sleep(limit) => retry(format!("the attempt timed out after {limit:?}")),
             silence = signals.silence(heartbeat_timeout) => {
                 retry(format!("the attempt sent no heartbeat for {silence:?}"))
@@ -170,12 +175,12 @@ impl Runner {
         result
     }
 
-    /// Records that the call made at `since` will be retried at that time, or has ended.
-    pub(super) fn note(&self, since: Timestamp, retry_at: Option<Timestamp>, now: Timestamp) {
-        let mut oldest = lock(&self.oldest_failing);
+    /// Records that a call will be retried at that time, or has ended.
+    pub(super) fn note(&self, call: &PendingCall, retry_at: Option<Timestamp>, now: Timestamp) {
+        let (since, mut oldest) = (call.since, lock(&self.oldest_failing));
         oldest.take_if(|(known, until)| *known == since || *until < now);
         if let Some(at) = retry_at.filter(|_| oldest.is_none_or(|(known, _)| since < known)) {
-            *oldest = Some((since, at.plus(self.settings.timeout.saturating_mul(2))));
+            *oldest = Some((since, at.plus(self.settings.of(call).timeout.saturating_mul(2))));
         }
     }
 

@@ -1,16 +1,17 @@
-//! The signals between a running attempt and its node: heartbeats and interruptions.
+//! The signals between a running attempt and its node: heartbeats, checkpoints and interruptions.
 
 use std::{
     sync::{
-        OnceLock,
+        Mutex, OnceLock,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
     time::Duration,
 };
 
+use bytes::Bytes;
 use tokio::{sync::Notify, time::timeout};
 
-use crate::support::task::until;
+use crate::support::{locks::lock, task::until};
 
 /// The reason why an attempt should stop early. See
 /// [`Attempt::interrupted`](super::Attempt::interrupted).
@@ -28,6 +29,10 @@ pub enum Interruption {
     /// the shard. Only a task or thread that the attempt has spawned can see this.
     #[error("the attempt has ended")]
     Ended,
+    /// The entity's shard is about to move or split, as in a drain. That waits for the attempt only
+    /// during the [grace period](super::ActivitySettings::shutdown_grace).
+    #[error("the shard is moving")]
+    Moving,
 }
 
 /// The signals of one attempt.
@@ -38,9 +43,39 @@ pub(super) struct Signals {
     interrupted: Notify,
     /// Whether the attempt has learned of its interruption.
     is_seen: AtomicBool,
+    checkpoint: Mutex<Checkpoint>,
+}
+
+#[derive(Debug, Default)]
+struct Checkpoint {
+    newest: Option<Bytes>,
+    saved: Option<Bytes>,
 }
 
 impl Signals {
+    pub(super) fn new(saved: Option<Bytes>) -> Self {
+        let checkpoint = Mutex::new(Checkpoint { newest: saved.clone(), saved });
+        Self { checkpoint, ..Self::default() }
+    }
+
+    pub(super) fn checkpoint(&self) -> Option<Bytes> {
+        lock(&self.checkpoint).newest.clone()
+    }
+
+    pub(super) fn set_checkpoint(&self, value: Bytes) {
+        lock(&self.checkpoint).newest = Some(value);
+    }
+
+    /// Returns the checkpoint unless it is stored.
+    pub(super) fn unsaved(&self) -> Option<Bytes> {
+        let Checkpoint { newest, saved } = &*lock(&self.checkpoint);
+        newest.clone().filter(|_| newest != saved)
+    }
+
+    pub(super) fn saved(&self, value: Bytes) {
+        lock(&self.checkpoint).saved = Some(value);
+    }
+
     pub(super) fn heartbeat(&self) {
         self.heartbeat.notify_one();
     }
@@ -65,6 +100,11 @@ impl Signals {
 
     pub(super) async fn interrupted(&self) -> Interruption {
         until(&self.interrupted, || self.interruption()).await
+    }
+
+    /// Waits for an interruption on the node's behalf, so that the attempt has not seen it.
+    pub(super) async fn is_interrupted(&self) {
+        until(&self.interrupted, || self.interruption.get().map(drop)).await;
     }
 
     /// Returns the interruption if the attempt has learned of it.

@@ -2,16 +2,19 @@
 
 use std::{
     future::pending,
+    pin::pin,
     sync::{Arc, atomic::Ordering::SeqCst},
     time::Duration,
 };
 
-use tokio::time::timeout;
+use futures_util::{FutureExt, future::select};
+use tokio::time::{sleep, timeout};
 use tracing::{Instrument, Span};
 
 use super::{
     Runners,
     api::{ActivityError, ActivitySettings, Attempt},
+    checkpoint,
     report::{report, stopped},
     runner::Runner,
     signals::{Interruption, Signals},
@@ -31,6 +34,7 @@ use crate::{
         },
         mailbox::WorkOutcome,
     },
+    sharding::singleton_tracker::SingletonTracker,
 };
 
 pub(super) async fn run(work: CallWork) -> WorkOutcome {
@@ -47,7 +51,9 @@ pub(super) async fn run(work: CallWork) -> WorkOutcome {
             Err(rejection.unwrap_or_else(|| "the node has not registered the activity".to_owned()))
         }
         // The result of the last attempt was lost with an earlier incarnation.
-        (None, Some(runner), Some(error)) if runner.settings.is_exhausted(call.failures) => {
+        (None, Some(runner), Some(error))
+            if runner.settings.of(call).is_exhausted(call.failures) =>
+        {
             report(&work, &Err(ActivityFailure::Exhausted(error))).await
         }
         (None, Some(runner), _) => return execute(runner, &work).await,
@@ -58,28 +64,46 @@ pub(super) async fn run(work: CallWork) -> WorkOutcome {
 
 /// Makes one attempt, and keeps its result until the entity has handled it.
 async fn execute(runner: &Runner, work: &CallWork) -> WorkOutcome {
-    let Some(permit) = runner.admit(&work.mailbox.id).await else { return WorkOutcome::Left };
-    let may_run = runner.drain.enter().filter(|_| !work.control.has_begun.swap(true, SeqCst));
-    let Some(unrecorded) = may_run else {
-        // The node is shutting down, or the call was stopped and this task is being replaced.
-        drop(permit);
+    let CallWork { mailbox, control, .. } = work;
+    let Some(handoffs) = mailbox.kind.shared.shard(mailbox.shard()).map(|it| it.runs.clone())
+    else {
         return pending().await;
     };
-    let attempted = attempt(runner, work).await;
-    drop(permit);
-    let result = match attempted {
-        Some(Ok(result)) => result,
-        Some(Err(error)) => {
-            record(Some(runner), work, Err(error)).await;
-            return WorkOutcome::Ended;
-        }
-        None => {
-            drop(unrecorded);
-            return pending().await;
+    // A call that waits for the end of a handoff must not take the turn of another shard's call.
+    drop(handoffs.begin().await);
+    let Some(permit) = runner.admit(&mailbox.id).await else { return WorkOutcome::Left };
+    let Some(running) = handoffs.begin().now_or_never() else { return WorkOutcome::Ended };
+    let may_run = runner.drain.enter().filter(|_| !control.has_begun.swap(true, SeqCst));
+    let Some(unrecorded) = may_run else {
+        // The node is shutting down, or the call was stopped and this task is being replaced.
+        drop((permit, running));
+        return pending().await;
+    };
+    let delay_handoffs = async {
+        let grace = handoffs.ending().then(|()| sleep(runner.settings.shutdown_grace));
+        // A shutdown has its own wait.
+        select(pin!(grace), pin!(runner.drain.closed())).await;
+        drop(running);
+        pending().await
+    };
+    let attempt_and_record = async {
+        let attempted = attempt(runner, work, &handoffs).await;
+        drop(permit);
+        match attempted? {
+            Ok(result) => {
+                let next = record(Some(runner), work, report(work, &result).await).await;
+                Some((result, next))
+            }
+            Err(error) => record(Some(runner), work, Err(error)).await.and(None),
         }
     };
-    let mut next = record(Some(runner), work, report(work, &result).await).await;
+    let recorded = tokio::select! {
+        biased;
+        recorded = attempt_and_record => recorded,
+        never = delay_handoffs => never,
+    };
     drop(unrecorded);
+    let Some((result, mut next)) = recorded else { return WorkOutcome::Ended };
     // Only the first rejection is stored, so that the call's failures count its attempts.
     let mut failures = work.call.failures;
     while let Some(delay) = next {
@@ -92,19 +116,24 @@ async fn execute(runner: &Runner, work: &CallWork) -> WorkOutcome {
 }
 
 /// Runs the function. Returns the call's result or the error after which it must be retried, or
-/// `None` if the attempt has stopped for a shutdown.
-async fn attempt(runner: &Runner, work: &CallWork) -> Option<Result<RawResult, String>> {
+/// `None` if the attempt has stopped for a shutdown or a move.
+async fn attempt(
+    runner: &Runner,
+    work: &CallWork,
+    handoffs: &SingletonTracker,
+) -> Option<Result<RawResult, String>> {
     let CallWork { mailbox, call, metadata, control, .. } = work;
     let number = call.failures.saturating_add(1);
     let mut key = call.key;
     key[0] ^= if planted!(KeyPerAttempt) { number as u8 } else { 0 };
-    let (entity, signals) = (mailbox.id.clone(), Arc::new(Signals::default()));
+    let saved = call.details.as_ref().and_then(|details| details.checkpoint.clone());
+    let (entity, signals) = (mailbox.id.clone(), Arc::new(Signals::new(saved)));
     let node = mailbox.kind.shared.node.clone();
     let attempt = Attempt { entity, key: uuid(key), number, signals: signals.clone(), node };
     let (tracer, name) = (mailbox.kind.shared.tracer.as_deref(), &*call.input.command);
     let span = tracer.and_then(|it| spans::attempt(it, &mailbox.id, metadata, (name, number)));
     let span = span.unwrap_or_else(Span::none);
-    let attempted = runner.attempt(&call.input, attempt, control).instrument(span.clone()).await;
+    let attempted = runner.attempt(work, attempt, handoffs).instrument(span.clone()).await;
     let error = match attempted.inspect_err(|error| spans::fail(&span, &error.text)) {
         Ok(result) => return Some(Ok(result)),
         Err(ActivityError { text, is_final: true }) => {
@@ -112,14 +141,16 @@ async fn attempt(runner: &Runner, work: &CallWork) -> Option<Result<RawResult, S
         }
         Err(error) => error.text,
     };
-    match (signals.seen(), control.stop()) {
-        (Some(_), Some(stop)) => Some(Ok(stopped(&stop))),
-        (Some(Interruption::ShuttingDown), None) => None,
-        _ if runner.settings.is_exhausted(number) => {
-            Some(Ok(Err(ActivityFailure::Exhausted(error))))
+    let retried = match (signals.seen(), control.stop()) {
+        (Some(_), Some(stop)) => return Some(Ok(stopped(&stop))),
+        (Some(Interruption::ShuttingDown | Interruption::Moving), None) => None,
+        _ if runner.settings.of(call).is_exhausted(number) => {
+            return Some(Ok(Err(ActivityFailure::Exhausted(error))));
         }
         _ => Some(Err(error)),
-    }
+    };
+    checkpoint::save(work, &signals).await;
+    retried
 }
 
 /// Stores a failed attempt unless the call has ended. Returns the delay before the retry.
@@ -147,7 +178,7 @@ fn plan_retry(
 ) -> Option<Duration> {
     let CallWork { mailbox, call, .. } = work;
     let env = &mailbox.kind.shared.env;
-    let settings = runner.map_or_else(ActivitySettings::default, |runner| runner.settings);
+    let settings = runner.map_or_else(ActivitySettings::default, |it| it.settings).of(call);
     let delay = ended.as_ref().err().map(|error| {
         let (activity, attempt) = (&call.input.command, call.failures.saturating_add(1));
         tracing::warn!(entity = %mailbox.id, activity, attempt, error, "a call failed; will retry");
@@ -155,7 +186,7 @@ fn plan_retry(
     });
     if let Some(runner) = runner {
         let now = env.clock.now();
-        runner.note(call.since, delay.map(|delay| now.plus(delay)), now);
+        runner.note(call, delay.map(|delay| now.plus(delay)), now);
     }
     delay
 }

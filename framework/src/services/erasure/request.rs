@@ -20,7 +20,11 @@ use crate::{
         error::AskError,
         system_state::{SystemState, is_reserved},
     },
-    runtime::{mailbox::EntityRegistry, service::Inbound, system_commands::inspect_system_state},
+    runtime::{
+        mailbox::EntityRegistry,
+        service::Inbound,
+        system_commands::{Removal, announce_removal, inspect_system_state},
+    },
     services::erasure_notice as notice,
     support::task::deadline,
 };
@@ -31,6 +35,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The entities that one step of a tenant's erasure lists, and how long it starts erasures.
 const SWEEP_ENTITIES: usize = 4096;
 const SWEEP_TIME: Duration = Duration::from_secs(2);
+
+/// What an erasure does about the entity's pending work.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Manner {
+    Patient,
+    Forced,
+    /// Like `Forced`, but no other entity remains that would have to be told.
+    WithTenant,
+}
 
 /// Handles a request for a shard that this node owns.
 pub(super) async fn inbound(inbound: Inbound<AskErasure>) -> Result<Json<Response>, AskError> {
@@ -47,7 +60,10 @@ async fn answer(
 ) -> Result<Response, AskError> {
     service.shared.confirm(shard).await?;
     match request {
-        Request::Erase { entity, force } => erase(service, shard, &entity, force).await,
+        Request::Erase { entity, force } => {
+            let manner = if force { Manner::Forced } else { Manner::Patient };
+            erase(service, shard, &entity, manner).await
+        }
         Request::EraseTenant { tenant, after } => sweep(service, shard, &tenant, after).await,
         Request::EraseBackups { erasures } => {
             Ok(Response::Backups(elsewhere::erase_backups(&service.shared, erasures).await))
@@ -91,7 +107,7 @@ async fn sweep(
             continue;
         }
         swept.found += 1;
-        match erase(service, shard, &entity, true).await {
+        match erase(service, shard, &entity, Manner::WithTenant).await {
             Ok(Response::Status(_)) => {
                 swept.erased += 1;
                 last_erased = Some(entity.clone());
@@ -135,7 +151,7 @@ async fn erase(
     service: &Erasures,
     shard: ShardId,
     entity: &EntityId,
-    force: bool,
+    manner: Manner,
 ) -> Result<Response, AskError> {
     if let Some(reason) = unsupported(service, entity) {
         return Ok(Response::Unsupported(reason));
@@ -147,7 +163,7 @@ async fn erase(
         Head::ERASED => {}
         _ => {
             service.changed.notify_one();
-            let committed = commit_when_free(service, (shard, entity), force).await;
+            let committed = commit_when_free(service, (shard, entity), manner).await;
             service.changed.notify_one();
             if let Some(refusal) = committed? {
                 return Ok(refusal);
@@ -168,12 +184,16 @@ async fn erase(
 async fn commit_when_free(
     service: &Erasures,
     target: (ShardId, &EntityId),
-    force: bool,
+    manner: Manner,
 ) -> Result<Option<Response>, AskError> {
-    let entity = target.1;
+    let (entity, force) = (target.1, manner != Manner::Patient);
     let until = deadline(PATIENCE);
     let Some(kind) = service.shared.registry(entity.kind()) else {
         return commit(service, target, None, force).await;
+    };
+    let announce = async || match manner {
+        Manner::WithTenant => Ok(()),
+        _ => announce_removal(&kind, entity, Removal::Erasure).await,
     };
     loop {
         // Wait without the register's lock, which other erasures need.
@@ -182,9 +202,15 @@ async fn commit_when_free(
         let refusal = match waited.await {
             Err(_) => Some(Response::Locked),
             Ok(Ok(count)) if count > 0 && !force => Some(Response::Deliveries(count)),
-            Ok(Ok(_)) => commit(service, target, Some(&kind), force).await?,
-            // The entity cannot run, so nothing can change meanwhile.
-            Ok(Err(AskError::Quarantined { .. })) => commit(service, target, None, force).await?,
+            Ok(Ok(_)) => {
+                announce().await?;
+                commit(service, target, Some(&kind), force).await?
+            }
+            // The entity cannot run, so no transaction can begin meanwhile.
+            Ok(Err(AskError::Quarantined { .. })) => {
+                announce().await?;
+                commit(service, target, None, force).await?
+            }
             Ok(Err(AskError::Erased { .. })) => None,
             Ok(Err(error)) => return Err(error),
         };

@@ -19,7 +19,7 @@ use crate::{
         erased_effect::panic_text,
         error::AskError,
         state_machine::image,
-        system_state::{Reserved, activities::WAITER_LEVEL, is_reserved, section_level},
+        system_state::{Reserved, is_reserved, section_level},
     },
     runtime::{actor::detached, mailbox::EntityRegistry, node_context::NodeContext},
     services::schemas::StoredSchemas,
@@ -115,8 +115,8 @@ impl Preparer {
         (given.tags, given.metadata) = (tags.is_some(), metadata.is_some());
         if is_reserved(name) {
             let events = Reserved::decode(name, version, &bytes).map_err(|it| it.to_string())?;
-            if let [Reserved::CallAwaited { .. }] = events[..] {
-                self.shared.check_level(WAITER_LEVEL).map_err(|error| error.to_string())?;
+            if let Some(level) = events.iter().find_map(Reserved::level) {
+                self.shared.check_level(level).map_err(|error| error.to_string())?;
             }
         } else {
             let events = application.decode_event(name, version, &bytes);

@@ -23,7 +23,7 @@ use crate::{
         dispatch,
         entity_ref::EntityRef,
         node_context::{DynRegistry, NodeContext},
-        system_commands,
+        system_commands::{self, Removal},
         wakeups::shard_address,
     },
     support::task::deadline,
@@ -70,6 +70,7 @@ pub(super) async fn execute(
     let Some(kind) = shared.registry(entity.kind()).filter(|_| !is_reserved(entity.kind())) else {
         return Err(AskError::unknown_command(entity.kind(), "delete"));
     };
+    system_commands::announce_removal(&kind, entity, Removal::Deletion).await?;
     match system_commands::delete(&kind, entity, until).await {
         Err(AskError::Quarantined { .. }) if !kind.settings().multi_site => {
             shared.check_level(DELETION_LEVEL)?;

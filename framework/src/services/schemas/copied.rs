@@ -26,7 +26,7 @@ pub(crate) async fn adopt(
     let theirs = store::catalog(theirs);
     let mut missing = Vec::new();
     for entry in theirs.entries().filter(|entry| theirs.newest(&entry.key) == Some(entry)) {
-        let Entry { key, shape, generation } = entry;
+        let Entry { key, shape, generation, .. } = entry;
         let is_single_site = shared.registry(&key.kind).is_some_and(|it| !it.settings().multi_site);
         if is_single_site && multi_site::is_marked(&theirs, &key.kind) {
             return Ok(Some(format!(

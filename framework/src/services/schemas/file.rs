@@ -181,6 +181,8 @@ impl SchemaFile {
         if !conflicts.is_empty() {
             return Err(SchemaFileError::ChangedShapes { conflicts });
         }
+        let upcasts = catalog.changed_upcasts(&self.shapes).into_iter();
+        changed.extend(upcasts.filter(|it| history_of(&self.shapes, &it.key.kind).is_some()));
         match changed.first() {
             None => return Ok(()),
             Some(entry) if !self.update => {

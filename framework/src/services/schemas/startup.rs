@@ -131,8 +131,8 @@ impl Recorder {
         &self.expected
     }
 
-    /// Refuses a release that raises the version of a reply and cannot read the one that workflows
-    /// hold. A version that is already recorded is accepted, because a node has started with it.
+    /// Refuses a release that can no longer read a version of a reply that workflows hold. It is
+    /// accepted once a node has started with it.
     async fn check_dropped_replies(&self, is_alone: bool) -> Result<(), NodeError> {
         let Release { shapes, accepted, .. } = &self.release;
         let mut dropped = self.expected.dropped_replies(shapes);
@@ -196,7 +196,7 @@ impl Recorder {
         }) {
             return Err(rename.error());
         }
-        let mut entries = Vec::new();
+        let mut entries = catalog.changed_upcasts(shapes);
         let mut conflicts = Vec::<SchemaConflict>::new();
         for shape in shapes {
             let current = catalog.generation(&shape.key);

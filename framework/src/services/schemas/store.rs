@@ -176,7 +176,8 @@ mod tests {
         }
 
         let key = Key { kind: "order".into(), subject: Subject::State { version: 2 } };
-        let entry = Entry { key, generation: Some(7), shape: Shape::of::<Line>() };
+        let entry =
+            Entry { key, generation: Some(7), shape: Shape::of::<Line>(), is_upcast: false };
         let json = concat!(
             r#"{"kind":"order","subject":{"state":{"version":2}},"generation":7,"shape":{"root":"#,
             r#"{"ref":0},"types":[{"name":"Line","type":{"enum":[{"name":"Gift","type":"empty"},"#,

@@ -7,15 +7,20 @@ use std::{
 
 use super::{
     commands::{
-        Adopt, Answered, Cancel, CancelChild, ChildEnded, Expire, ReadProgress, Resume, Signal,
-        Start, Status, Terminate,
+        Adopt, Answered, Cancel, CancelChild, ChildEnded, Dismiss, Expire, Promise, ReadProgress,
+        Resume, Signal, Start, Status, Terminate, TerminateChild, TerminateTree, Terminated,
     },
     definition::{CommandList, Visitor, Workflow},
     run::Run,
+    update::Update,
 };
 use crate::{
     codec::{Schema, command::Command, declare::CommandLayout},
-    entity::{activity_result::Finished, effect::Handle, event_sourced::CommandSet},
+    entity::{
+        activity_result::{Finished, Resumed},
+        effect::Handle,
+        event_sourced::CommandSet,
+    },
 };
 
 /// A command that a run accepts.
@@ -37,7 +42,7 @@ struct Listing<W> {
 
 impl<W: Workflow> Listing<W> {
     fn new() -> Self {
-        let (commands, activities) = (Vec::with_capacity(16), Vec::new());
+        let (commands, activities) = (Vec::with_capacity(32), Vec::new());
         let mut listing = Self { commands, activities, is_signal: false, workflow: PhantomData };
         listing.add::<Start<W>>();
         listing.add::<Cancel>();
@@ -50,6 +55,10 @@ impl<W: Workflow> Listing<W> {
         listing.add::<ChildEnded>();
         listing.add::<Expire>();
         listing.add::<ReadProgress>();
+        listing.add::<Terminated>();
+        listing.add::<TerminateTree>();
+        listing.add::<TerminateChild>();
+        listing.add::<Dismiss>();
         W::Activities::visit(&mut listing);
         listing.is_signal = true;
         W::Signals::visit(&mut listing);
@@ -72,6 +81,8 @@ impl<W: Workflow> Listing<W> {
 impl<W: Workflow> Visitor for Listing<W> {
     fn visit<C: Command>(&mut self) {
         if self.is_signal {
+            self.add::<Update<C>>();
+            self.add::<Resumed<Update<C>, Promise>>();
             return self.add::<Signal<C>>();
         }
         self.add::<Finished<C>>();

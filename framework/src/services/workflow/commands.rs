@@ -70,8 +70,9 @@ impl<S: Command> Command for Signal<S> {
 /// Asks a workflow to stop. Replies `false` if it is not running.
 ///
 /// From then on, its sleeps and waits for signals fail with
-/// [`StepError::Cancelled`](super::StepError::Cancelled). Its calls and commands continue, so that
-/// the function learns their results and can undo them. Its children are cancelled too.
+/// [`StepError::Cancelled`](super::StepError::Cancelled). Its commands continue, so that the
+/// function learns their results and can undo them. So do its calls, unless they have a
+/// [`ClosePolicy`](super::ClosePolicy). Its children are cancelled too, including later ones.
 /// Compensations, and anything else in a [`shield`](super::Flow::shield), are not affected.
 #[derive(Debug, Clone, Copy, Command)]
 #[command(name = "cancel", reply = bool)]
@@ -144,11 +145,12 @@ pub enum WorkflowStatus<R> {
     Running,
     /// The function has returned this output.
     Finished(R),
-    /// An operator has ended the workflow, for this reason.
+    /// An operator or its parent has ended the workflow, for this reason.
     Terminated(String),
 }
 
-/// Ends the sleeps that are due, and carries out an operator's change.
+/// Ends the sleeps that are due, continues the work that did not fit in a batch, and carries out an
+/// operator's restart.
 #[derive(Command)]
 #[command(name = "workflow.resume", reply = ())]
 pub(super) struct Resume;
@@ -157,6 +159,11 @@ pub(super) struct Resume;
 #[derive(Command)]
 #[command(name = "workflow.answered", reply = ())]
 pub(super) struct Answered(pub(super) EntityId, pub(super) u64, pub(super) Result<Bytes, String>);
+
+/// Completes a termination that was recorded while the run was quarantined.
+#[derive(Command)]
+#[command(name = "workflow.terminated", reply = ())]
+pub(super) struct Terminated;
 
 /// Ends a workflow without running its function. Replies whether it was running.
 #[derive(Command)]
@@ -190,3 +197,31 @@ pub(super) struct Expire;
 #[derive(Command)]
 #[command(name = "workflow.progress", reply = Option<String>)]
 pub(crate) struct ReadProgress;
+
+/// The call for which an update waits. Its reply is the encoded reply to the signal, if there is one.
+#[derive(Command)]
+#[command(name = "(promise)", reply = Option<Bytes>)]
+pub(super) struct Promise;
+
+/// Terminates a run with all its descendants. Replies whether it was running.
+#[derive(Command)]
+#[command(name = "workflow.terminate-tree", reply = bool)]
+pub(super) struct TerminateTree {
+    pub(super) reason: String,
+}
+
+/// Terminates a run if it is the child of the sender's delivery with this number.
+#[derive(Command)]
+#[command(name = "workflow.terminate-child", reply = ())]
+pub(super) struct TerminateChild {
+    pub(super) number: u64,
+    pub(super) is_tree: bool,
+}
+
+/// Ends a run that is about to be erased or deleted. Replies whether it has more work to stop, so
+/// that the command must be repeated.
+#[derive(Command)]
+#[command(name = "workflow.dismiss", reply = bool)]
+pub(super) struct Dismiss {
+    pub(super) reason: String,
+}

@@ -2,7 +2,7 @@
 
 use duractor_journal::EntityId;
 
-use super::{metrics, record::Record, waiters};
+use super::{metrics, record::Record, waiters, waits::MAX_IGNORED};
 use crate::{
     entity::{
         context::SideEffectContext,
@@ -14,6 +14,12 @@ use crate::{
 pub(super) fn committed(shared: &NodeContext, run: &EntityId, record: &Record) {
     metrics::count(shared, run.kind(), record);
     waiters::notify(shared, run, record);
+    // A run that is held back ignores one cancellation a second, or a few.
+    if let Record::CancelledAgain { ignored, .. } = record
+        && (*ignored == MAX_IGNORED || ignored % 60 == 0)
+    {
+        tracing::warn!(%run, ignored, "a workflow ignores its cancellation; slowing it down");
+    }
 }
 
 /// Returns the actions that follow the commit of these records.

@@ -25,8 +25,8 @@ use crate::{
 /// of `join` and `select`. A run whose function does otherwise, uses Tokio's timers, spawns a task or
 /// panics is quarantined.
 ///
-/// `select!` starts its async blocks in random order. If two of them begin with an equal step or the
-/// same signal in a shared helper function, add `biased;`, because nothing else tells them apart.
+/// `select!` starts its async blocks in random order. If two of them are boxed, and begin with an
+/// equal step or the same signal on one line of a shared helper function, add `biased;`.
 ///
 /// # Examples
 ///
@@ -92,10 +92,10 @@ pub trait Progress: Workflow {
 impl Flow {
     /// Starts another workflow under this key, in the same tenant, and returns its output.
     ///
-    /// A [cancellation](super::Cancel) is passed on to the children that are running at that time,
-    /// even if their steps were dropped. It does not reach those in a [`shield`](Self::shield), or
-    /// from before a [continuation](Self::continue_as_new). Otherwise a child continues whatever
-    /// happens to its parent.
+    /// A [cancellation](super::Cancel) is passed on to the child, even if that begins later, if its
+    /// step was dropped, or if the run has [continued](Self::continue_as_new) since. Only a
+    /// [`shield`](Self::shield) prevents that. When the parent ends, the child follows its
+    /// [close policy](Self::with_close_policy).
     ///
     /// The step fails with [`AlreadyStarted`](super::StepError::AlreadyStarted),
     /// [`ChildTerminated`](super::StepError::ChildTerminated) or
@@ -111,7 +111,7 @@ impl Flow {
     ///
     /// The new function has the signals that this one has not taken, its cancellation, its parent
     /// and its progress. Compensations are dropped. Unfinished calls, commands and children
-    /// continue, but their results are dropped.
+    /// continue, but their results are dropped. A cancellation or the run's end still reaches them.
     ///
     /// The events of earlier histories remain stored, unless the workflow's
     /// [settings](Workflow::settings) have [`delete_events`](EntitySettings::delete_events).

@@ -59,7 +59,7 @@ pub enum EntryKind {
     Child,
     /// The function has taken the new branch of a patch.
     Patch,
-    /// The function has cancelled a call.
+    /// The function or a cancellation has cancelled a call.
     CallCancelled,
     /// The run has passed its cancellation on to a child.
     ChildCancelled,
@@ -79,6 +79,10 @@ pub enum EntryKind {
     Terminated,
     /// The run was deleted.
     Deleted,
+    /// An update has arrived.
+    Update,
+    /// The run was held back for a second, because it keeps waiting after its cancellation.
+    Slowed,
 }
 
 /// What became of a step.

@@ -12,13 +12,13 @@ use std::{
 
 use duractor_journal::{EntityId, Tenant, Timestamp};
 use futures_util::{FutureExt, TryFutureExt, future::LocalBoxFuture};
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{
     execution::{End, Execution},
     record::{Action, MAX_VALUE_BYTES, REFUSED, Signature, StepError},
-    step::{Read, Step, decode, plan},
-    steps::{MAX_STEPS, Work},
+    step::{Read, Step, plan, take},
+    steps::{MAX_STEPS, StepOptions, Work},
     waits::{Source, Wait},
 };
 use crate::{
@@ -61,13 +61,14 @@ pub struct Flow {
     pub(super) undo: Rc<RefCell<Vec<Undo>>>,
     pub(super) activities: &'static [&'static str],
     pub(super) signals: &'static [&'static str],
+    pub(super) options: StepOptions,
 }
 
 impl Flow {
     /// Calls an [activity](crate::activity), with the retries of its settings.
     ///
     /// The step fails with [`StepError::Activity`] or [`StepError::ReplyLost`]. Dropping it does not
-    /// stop the call; see [`Step::cancel`].
+    /// stop the call; see [`Step::cancel`] and [`with_close_policy`](Self::with_close_policy).
     #[track_caller]
     pub fn call<A: Command>(&self, input: A) -> Step<A::Reply> {
         let input = match self.activities.contains(&A::NAME) {
@@ -110,7 +111,7 @@ impl Flow {
             }
             Err(error) => {
                 let failure = Some(StepError::Undelivered(error.to_string()));
-                self.wait((Source::Nothing, None, failure), None, read)
+                self.wait((Source::Nothing, None, failure), (None, 0), read)
             }
         }
     }
@@ -137,7 +138,7 @@ impl Flow {
         let planned = plan(Action::Sleep, "", digest, Work::Sleep(due));
         let (step, recorded) = self.execution.borrow_mut().begin(planned);
         let due = Some(recorded.map_or(due, Timestamp));
-        self.wait((Source::Step(step), due, None), None, |_, _| Ok(()))
+        self.wait((Source::Step(step), due, None), (None, digest), |_, _| Ok(()))
     }
 
     /// Waits for the next [`Signal`](super::Signal) of this type, which may have arrived already.
@@ -146,7 +147,7 @@ impl Flow {
     #[track_caller]
     pub fn signal<S: Command>(&self) -> Step<S> {
         self.check_signal(S::NAME);
-        self.wait((Source::Signal(S::NAME), None, None), None, S::decode)
+        self.wait((Source::Signal(S::NAME), None, None), (None, 0), S::decode)
     }
 
     /// Takes the next signal of this type if it has arrived, even after a cancellation.
@@ -160,7 +161,7 @@ impl Flow {
             Execution { waits, end: None, .. } => waits.take_signal(S::NAME)?,
             _ => return None,
         };
-        decode(&self.execution, None, S::decode, value)
+        take(&self.execution, None, S::decode, &value)
     }
 
     fn check_signal(&self, name: &str) {
@@ -212,7 +213,7 @@ impl Flow {
     /// sleeps and signals that the cancellation fails.
     #[track_caller]
     pub fn cancelled(&self) -> impl Future<Output = ()> + use<> {
-        self.wait((Source::Cancellation, None, None), None, |_, _| Ok(())).map(drop)
+        self.wait((Source::Cancellation, None, None), (None, 0), |_, _| Ok(())).map(drop)
     }
 
     /// Returns whether the workflow has been [cancelled](super::Cancel).
@@ -256,13 +257,14 @@ impl Flow {
 
     /// Runs the compensations one after another, the newest first, in a [`shield`](Self::shield).
     ///
-    /// Dropping the future pauses the compensations, and the next call continues them.
+    /// They get a flow without options. Dropping the future pauses the compensations, and the next call continues them.
     ///
     /// # Errors
     ///
     /// Returns the first failure. The other compensations still run.
     pub async fn rollback(&self) -> Result<(), StepError> {
-        let (flow, all) = (self.clone(), self.undo.take());
+        let flow = Self { options: StepOptions::default(), ..self.clone() };
+        let all = self.undo.take();
         let undo_all = async move {
             let mut result = Ok(());
             for undo in all.into_iter().rev() {
@@ -280,16 +282,23 @@ impl Flow {
     /// Returns `false` in a run that had already gone past this point before the code had this
     /// call, and `true` in all others. Use it to change the steps while older runs exist.
     ///
+    /// A run that has got `false` for a name keeps getting that until it
+    /// [continues as new](Self::continue_as_new), so one name can guard several places.
+    ///
     /// The call is a step itself, so keep it while runs that have recorded it exist.
     #[track_caller]
     pub fn patched(&self, name: &'static str) -> bool {
         let execution = &mut *self.execution.borrow_mut();
         let planned = plan(Action::Patch, name, 0, Work::Patch(execution.waits.events as u64));
-        if !execution.is_live {
-            return execution.steps.take_expected(&planned).is_some();
-        }
-        execution.begin(planned);
-        true
+        let is_new = execution.is_live || execution.steps.is_in_queue();
+        let is_patched = if is_new && execution.patches.get(name) != Some(&false) {
+            execution.begin(planned);
+            true
+        } else {
+            execution.steps.take_expected(&planned).is_some()
+        };
+        execution.patches.insert(name, is_patched);
+        is_patched
     }
 
     /// Returns whether the run has taken 1,000 steps and signals, and so should
@@ -349,6 +358,7 @@ impl Flow {
         read: Read<T>,
     ) -> Step<T> {
         let mut planned = plan(action, name, 0, Work::Refused);
+        planned.options = self.options.clone();
         match input {
             Ok((call, value)) => {
                 let bytes = call.payload.iter().map(|byte| xxh3_64(&[*byte]));
@@ -359,21 +369,20 @@ impl Flow {
             Err(reason) => self.execution.borrow_mut().fail(reason, None),
         }
         let what = planned.what.clone();
+        let likeness = xxh3_64_with_seed(name.as_bytes(), planned.input);
         let (step, _) = self.execution.borrow_mut().begin(planned);
-        self.wait((Source::Step(step), None, None), Some((step, what)), read)
+        self.wait((Source::Step(step), None, None), (Some((step, what)), likeness), read)
     }
 
     #[track_caller]
     fn wait<T>(
         &self,
-        (source, due, failure): (Source, Option<Timestamp>, Option<StepError>),
-        step: Option<(u32, Signature)>,
+        goal: (Source, Option<Timestamp>, Option<StepError>),
+        (step, likeness): (Option<(u32, Signature)>, u64),
         read: Read<T>,
     ) -> Step<T> {
         let (execution, site) = (&mut *self.execution.borrow_mut(), Location::caller());
-        let is_shielded = execution.is_shielded;
-        let wait =
-            execution.waits.add(Wait { source, site, due, failure, is_shielded, waker: None });
+        let wait = execution.waits.add(Wait::new(goal, (site, likeness), execution.is_shielded));
         Step { execution: self.execution.clone(), wait, step, read }
     }
 }

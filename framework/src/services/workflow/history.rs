@@ -1,7 +1,6 @@
 //! The state of a workflow: the events that a replay needs.
 
 use std::{
-    collections::BTreeMap,
     mem,
     sync::{Arc, OnceLock, Weak},
 };
@@ -10,22 +9,62 @@ use bytes::Bytes;
 use duractor_journal::EntityId;
 use serde::{Deserialize, Serialize};
 
-use super::record::Record;
+use super::{backlog::Backlog, keys::Keys, owned::Ownership, record::Record};
 use crate::entity::system_state::activities::CallKey;
+
+/// How many carried items cost as much in a snapshot as one event does in a recovery.
+const ITEMS_PER_EVENT: usize = 8;
 
 /// The state of a workflow. It is stored.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(from = "Stored", into = "Stored")]
 pub struct History {
     /// The events to replay. A workflow that has ended has only its parent and its progress.
     pub(super) records: Vec<Record>,
+    /// What the last continuation has carried over. It precedes the record of the start.
+    pub(super) backlog: Backlog,
+    pub(super) ownership: Ownership,
     /// The highest number that a step has had.
     pub(super) last_step: u32,
     pub(super) must_restart: bool,
     pub(super) restarts: u32,
     /// The encoded reply, or the reason for the termination.
     pub(super) end: Option<Result<Bytes, String>>,
-    #[serde(skip)]
     pub(super) identity: Identity,
+    /// The events of earlier histories since a continuation was last worth a snapshot.
+    unsaved: usize,
+}
+
+/// A history in a snapshot, where the backlog and the owned work are records too.
+#[derive(Serialize, Deserialize)]
+#[serde(rename = "History")]
+struct Stored {
+    records: Vec<Record>,
+    last_step: u32,
+    must_restart: bool,
+    restarts: u32,
+    end: Option<Result<Bytes, String>>,
+}
+
+impl From<History> for Stored {
+    fn from(history: History) -> Self {
+        let History {
+            mut records, backlog, ownership, last_step, must_restart, restarts, end, ..
+        } = history;
+        let start = records.iter().position(|it| matches!(it, Record::Started { .. })).unwrap_or(0);
+        records.splice(start..start, backlog.records());
+        records.extend(ownership.into_records());
+        Self { records, last_step, must_restart, restarts, end }
+    }
+}
+
+impl From<Stored> for History {
+    fn from(Stored { mut records, last_step, must_restart, restarts, end }: Stored) -> Self {
+        let mut ownership = Ownership::default();
+        let owned = records.extract_if(.., |record| Ownership::is_changed_by(record));
+        owned.for_each(|record| ownership.apply(&record));
+        Self { records, ownership, last_step, must_restart, restarts, end, ..Self::default() }
+    }
 }
 
 /// The identity of one history in memory, which lasts as long as records are only appended to it.
@@ -59,23 +98,11 @@ impl History {
                 });
             }
             Record::Continued { at, version, input, seed, consumed } => {
-                let mut consumed: BTreeMap<_, _> = consumed.iter().cloned().collect();
-                let is_carried = |record: &Record| match record {
-                    Record::Signalled { name, .. } => match consumed.get_mut(name) {
-                        Some(left @ 1..) => {
-                            *left -= 1;
-                            false
-                        }
-                        _ => !planted!(SignalsNotCarried),
-                    },
-                    _ => matches!(record, Record::Cancelled { .. }),
-                };
-                let before = self.clear();
-                self.records.push(Record::Revised { seed: Some(*seed) });
-                self.records.extend(before.records.into_iter().filter(is_carried));
+                self.begin_again(*seed, consumed);
                 let (at, version, input) = (*at, *version, input.clone());
                 self.records.push(Record::Started { at, version, input });
             }
+            _ if Ownership::is_changed_by(record) => self.ownership.apply(record),
             _ => {
                 // Earlier values keep their places, so that positions do not change.
                 if let Record::Progressed { .. } = record
@@ -90,9 +117,48 @@ impl History {
         }
     }
 
-    /// Keeps only the parent and the progress, and returns the former history.
+    /// Clears the history, except for what a continuation carries over.
+    fn begin_again(&mut self, seed: CallKey, consumed: &[(String, u32)]) {
+        let Self { records, backlog, unsaved, .. } = self.clear();
+        let unsaved = unsaved + records.len();
+        self.records.push(Record::Revised { seed: Some(seed) });
+        self.records
+            .extend(records.iter().rfind(|it| matches!(it, Record::Watched { .. })).cloned());
+        let mut carried = self.ownership.work.len();
+        if let Some(Record::SeedKept { .. }) = records.last() {
+            let mut keys = Keys::default();
+            records.iter().for_each(|record| keys.add(record));
+            let counts = keys.into_counts();
+            carried += counts.len() / ITEMS_PER_EVENT;
+            self.records.push(Record::SeedKept { counts });
+        }
+        self.backlog = backlog;
+        self.backlog.carry(records, consumed);
+        carried += self.backlog.len();
+        self.unsaved = if unsaved * ITEMS_PER_EVENT >= carried { 0 } else { unsaved };
+        if planted!(OwnedWorkForgotten) {
+            self.ownership.work.clear();
+        }
+    }
+
+    /// Returns whether a snapshot after the last continuation would cost no more than the events
+    /// that it replaces.
+    pub(super) fn is_worth_a_snapshot(&self) -> bool {
+        self.unsaved == 0
+    }
+
+    /// Returns a copy on which the function can run.
+    pub(super) fn without_ownership(&self) -> Self {
+        let (records, backlog, end) =
+            (self.records.clone(), self.backlog.clone(), self.end.clone());
+        let (ownership, identity) = Default::default();
+        Self { records, backlog, end, ownership, identity, ..*self }
+    }
+
+    /// Keeps only the parent, the progress and the owned work, and returns the former history.
     fn clear(&mut self) -> Self {
-        let before = mem::take(self);
+        let mut before = mem::take(self);
+        self.ownership = mem::take(&mut before.ownership);
         let newest = |is_kind: fn(&&Record) -> bool| before.records.iter().rfind(is_kind).cloned();
         self.records.extend(newest(|it| matches!(it, Record::Adopted { .. })));
         self.records.extend(newest(|it| matches!(it, Record::Progressed { .. })));

@@ -18,11 +18,12 @@ use crate::{
     },
 };
 
-const COUNTERS: [Name; 4] = [
+const COUNTERS: [Name; 5] = [
     names::WORKFLOWS_STARTED,
     names::WORKFLOWS_CONTINUED,
     names::WORKFLOWS_FINISHED,
     names::WORKFLOWS_TERMINATED,
+    names::WORKFLOWS_SLOWED,
 ];
 
 /// The values of the [`COUNTERS`] for each workflow that the node has registered.
@@ -35,6 +36,7 @@ pub(super) fn counter(record: &Record) -> Option<usize> {
         Record::Continued { .. } => Some(1),
         Record::Finished { .. } => Some(2),
         Record::Terminated { .. } => Some(3),
+        Record::CancelledAgain { .. } => Some(4),
         _ => None,
     }
 }

@@ -4,22 +4,30 @@
 //! [`Flow`]. Each run is an entity, [`Run`], whose events record those steps and their results. When
 //! the entity recovers, it replays the function from that history.
 //!
-//! Send [`Start`], [`Signal`], [`Cancel`] and [`Status`] to a run as to any other entity, and wait
+//! Send [`Start`], [`Signal`], [`Update`], [`Cancel`] and [`Status`] to a run as to any other entity, and wait
 //! for it with [`EntityRef::result`](crate::EntityRef::result).
 
+mod backlog;
+mod batch;
 mod command_set;
 mod commands;
 mod committed;
 mod definition;
+mod ending;
 mod entry;
 mod execution;
+mod family;
 mod flow;
 mod history;
 mod isolation;
+mod keys;
 mod ledger;
 mod metrics;
 mod narration;
 mod operator;
+mod options;
+mod owned;
+mod policy;
 mod record;
 mod replay;
 mod requests;
@@ -29,8 +37,10 @@ mod runs;
 mod step;
 mod steps;
 mod suspended;
+mod ties;
 mod timeline;
 mod turn;
+mod update;
 mod waiters;
 mod waits;
 
@@ -46,10 +56,12 @@ pub use self::{
     entry::{Entry, EntryKind, StepOutcome},
     flow::Flow,
     operator::WorkflowChange,
+    policy::ClosePolicy,
     record::StepError,
     result::WorkflowError,
     run::Run,
     runs::{RunFilter, RunInfo, RunStatus},
     step::Step,
     timeline::Timeline,
+    update::{Responder, Update, UpdateError},
 };

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use duractor_journal::{EntityId, Seq, Timestamp};
 use serde_json::Value;
 
@@ -81,6 +82,14 @@ impl Narration {
         use EntryKind as Kind;
         match &record {
             Record::Ended { step, result, .. } => self.end_step(*step, event.timestamp, result),
+            Record::Elapsed { at, last_step } => {
+                let is_due = |(step, index): &(&u32, &usize)| {
+                    *step <= last_step && self.entries[**index].due.is_some_and(|due| due <= *at)
+                };
+                for step in Vec::from_iter(self.open.iter().filter(is_due).map(|it| *it.0)) {
+                    self.end_step(step, event.timestamp, &Ok(Bytes::new()));
+                }
+            }
             Record::Restarted { discarded } => self.discard(discarded),
             Record::Finished { .. } | Record::Terminated { .. } | Record::Continued { .. } => {
                 self.close(StepOutcome::Dropped, |_| true);
@@ -116,6 +125,11 @@ impl Narration {
                 let entry = Entry { name: Some(name.clone()), ..new(Kind::Signal) };
                 with_input(entry, &name, version, &payload)
             }
+            Record::Requested { name, version, payload, .. } => {
+                let entry = Entry { name: Some(name.clone()), ..new(Kind::Update) };
+                with_input(entry, &name, version, &payload)
+            }
+            Record::CancelledAgain { .. } => new(Kind::Slowed),
             Record::Finished { reply } => {
                 with_result(Kind::Finished, &|schemas| output(schemas, &self.kind, &reply))
             }
@@ -126,15 +140,14 @@ impl Narration {
             Record::RestartRequested { reason } => with_reason(Kind::Restarted, reason),
             Record::Adopted { parent, .. } => Entry { entity: Some(parent), ..new(Kind::Parent) },
             Record::ChildCancelled { step } => {
-                Entry { step: Some(step), ..new(Kind::ChildCancelled) }
+                let is_call =
+                    self.open.get(&step).is_some_and(|at| self.entries[*at].kind == Kind::Call);
+                let kind = if is_call { Kind::CallCancelled } else { Kind::ChildCancelled };
+                Entry { step: Some(step), ..new(kind) }
             }
             Record::Cancelled { .. } => new(Kind::Cancelled),
             Record::Stalled { .. } => new(Kind::Stalled),
-            Record::Began { .. }
-            | Record::Taken { .. }
-            | Record::Ended { .. }
-            | Record::Restarted { .. }
-            | Record::Revised { .. } => return,
+            _ => return,
         };
         self.entries.push(entry);
     }

@@ -1,28 +1,34 @@
 //! An operator's changes to a workflow, which also reach one that is quarantined.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use duractor_journal::EntityId;
 use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
 
 use super::{
-    commands::{Resume, Terminate},
+    commands::{Dismiss, Resume, Terminate, TerminateTree, Terminated},
     committed::committed,
+    ending::{DELETED, ERASED},
     metrics,
-    record::Record,
+    record::{AMENDED_LEVEL, Record},
     runs,
     waiters::{self, Waiters},
 };
 use crate::{
     Command,
-    entity::{error::AskError, system_state::activities::ACTIVITY_LEVEL},
+    entity::{
+        error::AskError,
+        system_state::{SystemState, activities::ACTIVITY_LEVEL},
+    },
     net::framing::short,
     runtime::{
         dispatch,
         inbound::RateLimit,
+        mailbox::EntityRegistry,
         node_context::DynRegistry,
         service::{Declarations, Inbound, Service},
-        system_commands::inspect_system_state,
+        system_commands::{BeforeRemoval, Removal, inspect_system_state},
     },
     services::inspect::{Inspector, append_to_quarantined},
     sharding::router::ClientAccess,
@@ -30,6 +36,10 @@ use crate::{
 };
 
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// How long an erasure waits for a run's last deliveries, which it would discard, and how often it
+/// checks them.
+const PATIENCE: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// An operator's change to a workflow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,8 +49,11 @@ pub enum WorkflowChange {
     /// recorded steps from there on are discarded, so the code may repeat what they did.
     Restart,
     /// Ends a workflow without running its code, and so without compensation. Its calls get no
-    /// further attempt.
+    /// further attempt, and its children follow their [`ClosePolicy`](super::ClosePolicy).
     Terminate,
+    /// Terminates a workflow and all its descendants, whatever their policies are. If the workflow
+    /// has ended, this still stops the calls and children that it has abandoned.
+    TerminateTree,
 }
 
 #[derive(Command)]
@@ -65,6 +78,9 @@ impl Inspector {
         reason: &str,
     ) -> Result<bool, AskError> {
         self.shared.check_supported::<WorkflowService>()?;
+        if change == WorkflowChange::TerminateTree {
+            self.shared.check_level(AMENDED_LEVEL)?;
+        }
         let command = Change { change, reason: short(reason) };
         dispatch::ask(&self.shared, entity, &command, (false, deadline(TIMEOUT))).await
     }
@@ -83,34 +99,101 @@ impl Service for WorkflowService {
         node.command(ClientAccess::Denied, RateLimit::Counted, runs::describe);
         node.command(ClientAccess::Denied, RateLimit::Exempt, waiters::answer);
         node.state(Waiters::default());
+        node.state(BeforeRemoval(|kind, run, removal| Box::pin(dismiss(kind, run, removal))));
         metrics::declare(node);
     }
 }
 
 async fn change(inbound: Inbound<Change>) -> Result<bool, AskError> {
-    let Inbound { shared, entity, shard, command: Change { change, reason }, .. } = inbound;
+    let Inbound { shared, entity, command: Change { change, reason }, .. } = inbound;
     let Some(kind) = shared.registry(entity.kind()) else {
         return Err(AskError::unknown_command(entity.kind(), Resume::NAME));
     };
     kind.decoder(Resume::NAME)?;
-    let tries = (false, deadline(TIMEOUT));
-    let (done, record) = match change {
-        WorkflowChange::Restart => {
-            let recovered = inspect_system_state(&kind, &entity, |_| false).await;
-            (recovered, Record::RestartRequested { reason })
-        }
+    match change {
+        WorkflowChange::Restart => restart(&kind, &entity, reason).await,
         WorkflowChange::Terminate => {
-            let command = Terminate { reason: reason.clone() };
-            (dispatch::ask(&shared, &entity, &command, tries).await, Record::Terminated { reason })
+            end(&kind, &entity, &Terminate { reason: reason.clone() }, reason).await
         }
-    };
+        WorkflowChange::TerminateTree => {
+            end(&kind, &entity, &TerminateTree { reason: reason.clone() }, reason).await
+        }
+    }
+}
+
+async fn ask<C: Command>(
+    kind: &EntityRegistry,
+    run: &EntityId,
+    command: &C,
+) -> Result<C::Reply, AskError> {
+    dispatch::ask(&kind.shared, run, command, (false, deadline(TIMEOUT))).await
+}
+
+/// Appends a record after which a quarantined run can be recovered.
+async fn unblock(kind: &EntityRegistry, run: &EntityId, record: Record) -> Result<(), AskError> {
+    append_to_quarantined(&kind.shared, kind.shared.map.of(run), run, &record).await?;
+    committed(&kind.shared, run, &record);
+    kind.release(run);
+    Ok(())
+}
+
+async fn restart(
+    kind: &Arc<EntityRegistry>,
+    run: &EntityId,
+    reason: String,
+) -> Result<bool, AskError> {
+    let recovered = inspect_system_state(kind, run, |_| false).await;
+    if !matches!(recovered, Err(AskError::Quarantined { .. })) {
+        return recovered;
+    }
+    unblock(kind, run, Record::RestartRequested { reason }).await?;
+    ask(kind, run, &Resume).await?;
+    // After another fault, this recovers the entity and finds it quarantined.
+    inspect_system_state(kind, run, |_| true).await
+}
+
+/// Sends a command that terminates a run. If the run is quarantined, records the termination first.
+async fn end(
+    kind: &EntityRegistry,
+    run: &EntityId,
+    command: &impl Command<Reply = bool>,
+    reason: String,
+) -> Result<bool, AskError> {
+    let done = ask(kind, run, command).await;
     if !matches!(done, Err(AskError::Quarantined { .. })) {
         return done;
     }
-    append_to_quarantined(&shared, shard, &entity, &record).await?;
-    committed(&shared, &entity, &record);
-    kind.release(&entity);
-    dispatch::ask(&shared, &entity, &Resume, tries).await?;
-    // After another fault, this recovers the entity and finds it quarantined.
-    inspect_system_state(&kind, &entity, |_| true).await
+    unblock(kind, run, Record::Terminated { reason }).await?;
+    ask(kind, run, &Terminated).await?;
+    ask(kind, run, command).await.map(|_| true)
+}
+
+/// Ends a run that is about to be removed, so that it tells its parent and stops its work.
+async fn dismiss(
+    kind: &Arc<EntityRegistry>,
+    run: &EntityId,
+    removal: Removal,
+) -> Result<(), AskError> {
+    if kind.decoder(Dismiss::NAME).is_err() {
+        return Ok(());
+    }
+    let reason = if removal == Removal::Erasure { ERASED } else { DELETED };
+    let command = Dismiss { reason: reason.to_owned() };
+    let mut has_more = match end(kind, run, &command, reason.to_owned()).await {
+        // A run whose events are damaged can tell nobody, and is removed all the same.
+        Err(AskError::Quarantined { .. } | AskError::Erased { .. }) => return Ok(()),
+        has_more => has_more?,
+    };
+    while has_more {
+        has_more = ask(kind, run, &command).await?;
+    }
+    let (until, is_sending) =
+        (deadline(PATIENCE), |it: &SystemState| it.outbox().is_some_and(|it| !it.is_empty()));
+    while removal == Removal::Erasure
+        && Instant::now() < until
+        && inspect_system_state(kind, run, is_sending).await?
+    {
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
 }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use duractor_journal::{EntityId, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use super::policy::{Owned, Sweep, WorkId};
 use crate::{
     Event,
     entity::{activity_result::ActivityFailure, system_state::activities::CallKey},
@@ -13,6 +14,8 @@ use crate::{
 
 /// The cluster level from which every member can replay a revised run.
 pub(super) const REVISED_LEVEL: u16 = 8;
+/// The cluster level from which every member can replay the records from [`Record::Queued`] on.
+pub(super) const AMENDED_LEVEL: u16 = 9;
 /// The most bytes in an input, a reply or a progress value. It fits in one event.
 pub(super) const MAX_VALUE_BYTES: usize = 1_000_000;
 
@@ -42,8 +45,7 @@ pub enum StepError {
     /// The child workflow was not started, because another run has its key.
     #[error("another run has the key of the child workflow")]
     AlreadyStarted,
-    /// An operator has terminated the child workflow, for this reason. A child that was deleted or
-    /// erased while it ran fails in this way once it is cancelled.
+    /// The child workflow was terminated, deleted or erased while it ran, for this reason.
     #[error("the child workflow was terminated: {0}")]
     ChildTerminated(String),
 }
@@ -145,11 +147,52 @@ pub enum Record {
     /// The run is the child of the `parent`'s delivery with this number.
     #[event(name = "adopted")]
     Adopted { parent: EntityId, number: u64, seed: CallKey },
+    /// The run has passed a cancellation on to the child or the call of this step.
     #[event(name = "child-cancelled")]
     ChildCancelled { step: u32 },
     /// The run's progress value, as JSON.
     #[event(name = "progressed")]
     Progressed { json: String },
+    /// The function has begun more steps than fit in a batch. The next ones belong to this group.
+    #[event(name = "steps-queued")]
+    Queued {},
+    /// All sleeps up to `last_step` that are due by this time end, in their order.
+    #[event(name = "elapsed")]
+    Elapsed { at: Timestamp, last_step: u32 },
+    /// The orders of some [ties](super::ties), each with its event and its position in that event.
+    #[event(name = "ordered")]
+    Ordered { ties: Vec<(u32, u32, Vec<u32>)> },
+    /// From here on, the run counts the waits that it begins after its cancellation, and that fail.
+    #[event(name = "cancellation-watched")]
+    Watched { ignored: u32 },
+    /// The waits that were held back fail now, because the function has ignored that many.
+    #[event(name = "cancelled-again")]
+    CancelledAgain { at: Timestamp, ignored: u32 },
+    /// The continuation that follows keeps the seed. In its history, this record has the number of
+    /// the earlier calls with each input.
+    #[event(name = "seed-kept")]
+    SeedKept { counts: Vec<(u64, u64)> },
+    #[event(name = "work-owned")]
+    Owned { work: Vec<(WorkId, Owned)> },
+    #[event(name = "work-released")]
+    Released { id: WorkId },
+    /// The run has stopped some of its work, and this much remains.
+    #[event(name = "work-swept")]
+    Swept { rest: Option<Sweep> },
+    /// Like `Signalled`, for an update that waits for the promise with this number.
+    #[event(name = "update-received")]
+    Requested { at: Timestamp, name: String, version: u16, payload: Bytes, number: u64 },
+    #[event(name = "update-answered")]
+    Replied { number: u64 },
+}
+
+/// The value of a step or a signal.
+#[derive(Clone)]
+pub(super) struct Value {
+    pub(super) version: u16,
+    pub(super) payload: Bytes,
+    /// The number of the promise for which the sender of an update waits.
+    pub(super) promise: Option<u64>,
 }
 
 /// A step of the history.
@@ -162,6 +205,46 @@ pub(super) struct Recorded {
 }
 
 impl Record {
+    /// Returns whether the record needs [`AMENDED_LEVEL`].
+    pub(super) fn is_amended(&self) -> bool {
+        matches!(
+            self,
+            Self::Queued {}
+                | Self::Elapsed { .. }
+                | Self::Ordered { .. }
+                | Self::Watched { .. }
+                | Self::CancelledAgain { .. }
+                | Self::SeedKept { .. }
+                | Self::Owned { .. }
+                | Self::Released { .. }
+                | Self::Swept { .. }
+                | Self::Requested { .. }
+                | Self::Replied { .. }
+        )
+    }
+
+    /// Returns the name and the value of a signal or an update.
+    pub(super) fn signal(&self) -> Option<(&str, Value)> {
+        let (name, version, payload, promise) = match self {
+            Self::Signalled { name, version, payload, .. } => (name, version, payload, None),
+            Self::Requested { name, version, payload, number, .. } => {
+                (name, version, payload, Some(*number))
+            }
+            _ => return None,
+        };
+        Some((name, Value { version: *version, payload: payload.clone(), promise }))
+    }
+
+    /// Returns the time of a signal, an update or a cancellation.
+    pub(super) fn arrival(&self) -> Option<Timestamp> {
+        match self {
+            Self::Signalled { at, .. } | Self::Requested { at, .. } | Self::Cancelled { at } => {
+                Some(*at)
+            }
+            _ => None,
+        }
+    }
+
     /// Returns the number of the step that this record begins.
     pub(super) fn step(&self) -> Option<u32> {
         match self {

@@ -13,7 +13,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use duractor_journal::EntityId;
+use duractor_journal::{EntityId, Timestamp};
 use futures_util::{FutureExt, future::LocalBoxFuture};
 use tokio::task::coop::unconstrained;
 
@@ -25,15 +25,19 @@ use super::{
     isolation::isolated,
     ledger::Ledger,
     record::{MAX_VALUE_BYTES, Record},
-    steps::Sites,
+    steps::{Sites, StepOptions},
+    waits::Source,
 };
 use crate::{
     codec::{CodecError, command::encode_reply},
     entity::erased_effect::panic_text,
 };
 
-/// The most polls after one event. A function that needs more is in an endless loop.
+/// The most polls that complete no step and take no signal. A function that needs more is in an
+/// endless loop.
 const MAX_POLLS: usize = 100_000;
+/// How often a replay with [ties](super::ties) is repeated before its fault is believed.
+const MAX_RETRIES: usize = 64;
 
 type Function = LocalBoxFuture<'static, Result<Bytes, CodecError>>;
 
@@ -81,32 +85,55 @@ impl Replay {
     /// Runs the function through a history, up to the first fault. Some code has `handled` that
     /// many of the records before.
     pub(super) fn new(code: Code, id: &EntityId, history: &History, handled: usize) -> Self {
-        let run = |sites| {
-            let mut replay = Self::empty(code, id);
+        let run = |sites, ignores_ties| {
+            let mut replay = Self::before(code, id, history);
             replay.execution().steps.sites = sites;
+            replay.execution().ties.is_ignored = ignores_ties;
             replay.catch_up(history, (0, handled));
             replay
         };
-        let replay = run(Sites::Trusted);
-        let is_misled = replay.execution().steps.sites == Sites::Misleading;
-        if is_misled { run(Sites::Ignored) } else { replay }
+        let try_once = |ignores_ties| {
+            let replay = run(Sites::Trusted, ignores_ties);
+            let is_misled = replay.execution().steps.sites == Sites::Misleading;
+            if is_misled { run(Sites::Ignored, ignores_ties) } else { replay }
+        };
+        let first = try_once(false);
+        let retries = (0..MAX_RETRIES).take_while(|_| first.may_be_mistaken());
+        let matching = retries.map(|it| try_once(it % 2 == 0)).find(|it| !it.may_be_mistaken());
+        matching.unwrap_or(first)
     }
 
-    fn empty(code: Code, id: &EntityId) -> Self {
+    /// Returns whether the function has missed a recorded step, and may have confused two futures.
+    pub(super) fn may_be_mistaken(&self) -> bool {
+        let execution = self.execution();
+        execution.ties.has_any && execution.fault.as_ref().is_some_and(|fault| fault.step.is_some())
+    }
+
+    /// Returns an execution that has only the history's backlog.
+    fn before(code: Code, id: &EntityId, History { backlog, records, .. }: &History) -> Self {
+        let mut execution = Execution::new(id, backlog);
+        let started = records.iter().find_map(|record| match record {
+            Record::Started { at, .. } => Some(*at),
+            _ => None,
+        });
+        execution.now = backlog.latest(started.filter(|_| backlog.len() > 0).unwrap_or_default());
+        let mut ledger = Ledger::default();
+        (ledger.signals, ledger.is_cancelled) = (backlog.signals(), backlog.cancellation.is_some());
         let flow = Flow {
-            execution: Rc::new(RefCell::new(Execution::new(id))),
+            execution: Rc::new(RefCell::new(execution)),
             undo: Rc::default(),
             activities: code.activities,
             signals: code.signals,
+            options: StepOptions::default(),
         };
-        let (woken, ledger) = Default::default();
-        Self { code, flow, function: None, woken, ledger }
+        Self { code, flow, function: None, woken: Arc::default(), ledger }
     }
 
     /// Continues the function with the records from a position on.
     pub(super) fn catch_up(&mut self, history: &History, (from, handled): (usize, usize)) {
         self.execution().steps.last = history.last_step;
         self.execution().steps.expect(&history.records[from..]);
+        self.execution().ties.expect(&history.records[from..]);
         for (position, record) in history.records.iter().enumerate().skip(from) {
             self.feed(record, position >= handled);
         }
@@ -116,8 +143,26 @@ impl Replay {
         self.flow.execution.borrow_mut()
     }
 
+    /// Returns whether the function has neither failed nor ended.
+    pub(super) fn is_waiting(&self) -> bool {
+        let execution = self.execution();
+        execution.fault.is_none() && execution.end.is_none()
+    }
+
+    /// Returns the first sleep if it is due by this time, and its number is at most `last_step`.
+    pub(super) fn overdue(&self, now: Timestamp, last_step: u32) -> Option<u32> {
+        let (due, step) = self.execution().waits.next_sleep()?;
+        (self.is_waiting() && due <= now && step <= last_step).then_some(step)
+    }
+
     /// Continues the function with one record, as far as it gets.
     pub(super) fn feed(&mut self, record: &Record, is_live: bool) {
+        if let &Record::Elapsed { at, last_step } = record {
+            while let Some(step) = self.overdue(at, last_step) {
+                self.feed(&Record::Ended { at, step, result: Ok(Bytes::new()) }, is_live);
+            }
+            return;
+        }
         self.ledger.add(record);
         let mut execution = self.flow.execution.borrow_mut();
         if execution.fault.is_some() {
@@ -144,13 +189,16 @@ impl Replay {
         if let Err(reason) = isolated(run).and_then(|ran| ran) {
             self.execution().fail(reason, None);
         }
+        self.execution().settle();
     }
 
     /// Polls the function until it ends or nothing that it awaits is ready.
     fn run(&mut self) -> Result<(), String> {
         let Some(mut function) = self.function.take() else { return Ok(()) };
         let waker = Waker::from(self.woken.clone());
-        for _ in 0..MAX_POLLS {
+        let start = std::ptr::from_ref(&*function).addr();
+        let (state, mut idle) = (start..start + size_of_val(&*function), 0);
+        while idle < MAX_POLLS {
             // A combinator that has yielded must first poll the rest of its futures.
             if !self.woken.0.load(Relaxed) {
                 let Some(granted) = self.execution().waits.grant(self.ledger.is_revised) else {
@@ -163,9 +211,18 @@ impl Replay {
                 granted.wake();
             }
             self.woken.0.store(false, Relaxed);
+            let (since, has_event) = {
+                let waits = &self.execution().waits;
+                (
+                    waits.last,
+                    matches!(waits.granted, Some((_, Source::Signal(_) | Source::Step(_)))),
+                )
+            };
             let polled = function.as_mut().poll(&mut Context::from_waker(&waker));
             let mut execution = self.execution();
-            execution.waits.granted = None;
+            let Execution { waits, ties, is_live, .. } = &mut *execution;
+            idle = if waits.granted.take().is_none() && has_event { 0 } else { idle + 1 };
+            ties.settle(waits, since, &state, *is_live);
             if let Poll::Ready(reply) = polled {
                 let reply = reply.map_err(|error| error.to_string())?;
                 if reply.len() > MAX_VALUE_BYTES {

@@ -1,22 +1,21 @@
 //! The reminders, deliveries and cancellations that a run asks of its entity.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
+use bytes::Bytes;
 use duractor_journal::{EntityId, Tenant, Timestamp};
 
 use super::{
-    commands::{Answered, ChildEnded, Expire, Resume},
-    history::{History, Parent},
-    record::{StepError, StepResult},
-    replay::Code,
+    commands::{Answered, ChildEnded, Expire, Promise, Resume},
+    record::StepResult,
 };
 use crate::{
-    codec::command::Command,
+    codec::command::{Command, encode_reply},
     entity::{
         error::AskError,
         system_state::{
             Call, SystemRequest, Then, When,
-            activities::{CallFilter, Stop},
+            activities::{CallKey, Stop, Waiter},
         },
     },
 };
@@ -66,18 +65,23 @@ pub(super) fn answer(parent: &EntityId, number: u64, result: StepResult) -> Syst
     deliver(to.unwrap_or_else(|_| parent.clone()), &ChildEnded(number, result), None)
 }
 
-/// Returns the requests of a run that ends.
-pub(super) fn ending(code: Code, parent: Option<Parent>, result: StepResult) -> Vec<SystemRequest> {
-    let answer = parent.map(|parent| answer(&parent.id, parent.number, result));
-    let after = code.retention.map(|it| it.as_millis().try_into().unwrap_or(u64::MAX));
-    let expire = after.map(|after| remind(EXPIRE, (When::After(after), 0), &Expire));
-    [Some(resume(None)), answer, expire].into_iter().flatten().collect()
+/// Sets the reminder that deletes the run.
+pub(super) fn expire(retention: Duration) -> SystemRequest {
+    let after = retention.as_millis().try_into().unwrap_or(u64::MAX);
+    remind(EXPIRE, (When::After(after), 0), &Expire)
 }
 
-/// Returns the requests of a run that an operator has ended.
-pub(super) fn termination(code: Code, history: &History, reason: &str) -> Vec<SystemRequest> {
-    let result = Err(StepError::ChildTerminated(reason.to_owned()));
-    let mut requests = ending(code, history.parent(), result);
-    requests.push(SystemRequest::CancelCalls(CallFilter(Arc::new(|_| true))));
-    requests
+/// Makes a promise, and lets the command with this name wait for it while others run.
+pub(super) fn promise(command: &str) -> [SystemRequest; 2] {
+    let call = |input| SystemRequest::Call { key: Some(CallKey::default()), input };
+    let waiter = Waiter { command: command.to_owned(), ..Waiter::default() };
+    [with_call(&Promise, call), SystemRequest::Await(Box::new(waiter))]
+}
+
+/// Ends a promise with the reply to its update, if there is one.
+pub(super) fn keep_promise(number: u64, reply: &Option<Bytes>) -> SystemRequest {
+    match encode_reply::<Promise>(reply) {
+        Ok(reply) => SystemRequest::ChangeCall { number, stop: Some(Stop::Answered(reply)) },
+        Err(error) => SystemRequest::Invalid(AskError::Codec(error)),
+    }
 }

@@ -8,6 +8,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use super::{
     commands::{ReadProgress, Status, WorkflowStatus},
     definition::{Progress, Workflow},
+    ending::{DELETED, ERASED},
     history::History,
     record::Record,
     run::Run,
@@ -30,7 +31,7 @@ const ENDINGS: &[&str] = &["finished", "terminated"];
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum WorkflowError {
-    /// An operator has ended the workflow, for this reason.
+    /// An operator or its parent has ended the workflow, for this reason.
     #[error("the workflow was terminated: {0}")]
     Terminated(String),
     /// The workflow's entity was deleted.
@@ -107,7 +108,10 @@ fn failed(error: AskError) -> WorkflowError {
 }
 
 fn output<W: Workflow>(end: Result<Bytes, String>) -> Result<W::Reply, WorkflowError> {
-    let reply = end.map_err(WorkflowError::Terminated)?;
+    let reply = end.map_err(|reason| match &*reason {
+        DELETED | ERASED => WorkflowError::Deleted,
+        _ => WorkflowError::Terminated(reason),
+    })?;
     decode_reply::<W>(&reply).map_err(AskError::Codec).map_err(failed)
 }
 
@@ -122,7 +126,7 @@ where
     let mut changes = Watch::named::<Run<W>>(run.clone(), ENDINGS).starting_now().started().await?;
     let is_running = match status().await {
         Ok(WorkflowStatus::Finished(output)) => return Ok(output),
-        Ok(WorkflowStatus::Terminated(reason)) => return Err(WorkflowError::Terminated(reason)),
+        Ok(WorkflowStatus::Terminated(reason)) => return output(Err(reason)),
         Err(error @ AskError::Quarantined { .. }) => return Err(failed(error)),
         status => matches!(status, Ok(WorkflowStatus::Running)),
     };

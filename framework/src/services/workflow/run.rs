@@ -1,23 +1,26 @@
 //! The entity that stores a workflow, and its handlers.
 
-use std::marker::PhantomData;
+use std::{marker::PhantomData, time::Duration};
 
 use duractor_journal::{EntityId, Seq};
 
 use super::{
+    batch::{Batch, MAX_PER_TURN},
     commands::{
-        Adopt, Answered, Cancel, CancelChild, ChildEnded, Expire, ReadProgress, Resume, Signal,
-        Start, Status, Terminate, WorkflowStatus,
+        Answered, Cancel, Expire, Promise, ReadProgress, Resume, Signal, Start, Status,
+        WorkflowStatus,
     },
-    committed::on_commit,
     definition::Workflow,
+    ending,
     history::History,
-    record::{Action, MAX_VALUE_BYTES, Record, StepError},
+    policy::WorkId,
+    record::{AMENDED_LEVEL, MAX_VALUE_BYTES, Record, StepError, StepResult},
     replay::Code,
-    requests::{answer, termination},
+    requests,
     steps::{MAX_STEPS, MAX_STEPS_TO_END},
     suspended,
-    turn::{MAX_PER_TURN, Turn},
+    turn::Turn,
+    update::{Update, UpdateError},
 };
 use crate::{
     codec::{
@@ -25,10 +28,9 @@ use crate::{
         command::{Command, decode_reply, encode_reply},
     },
     entity::{
-        activity_result::Finished,
+        activity_result::{ActivityFailure, Finished, Resumed},
         context::Context,
         effect::{Effect, Handle, ReplySource},
-        erased::Events,
         erased_effect::ErasedEffect,
         error::AskError,
         event_sourced::EventSourced,
@@ -71,8 +73,8 @@ impl<W: Workflow> EventSourced for Run<W> {
         EntitySettings { multi_site: false, state_version: 1, outbox, ..own }
     }
 
-    fn wants_snapshot(&self, _: &History, record: &Record, _: Seq) -> bool {
-        matches!(record, Record::Continued { .. })
+    fn wants_snapshot(&self, history: &History, record: &Record, _: Seq) -> bool {
+        matches!(record, Record::Continued { .. }) && history.is_worth_a_snapshot()
     }
 
     fn check_recovered(id: &EntityId, history: &History) -> Result<(), String> {
@@ -88,18 +90,25 @@ impl<W: Workflow> EventSourced for Run<W> {
 }
 
 impl<W: Workflow> Run<W> {
-    fn effect<R>(records: Vec<Record>, requests: Vec<SystemRequest>, reply: R) -> Effect<Self, R> {
-        let (after, events) = (on_commit(&records), Events::many(records));
-        let effect = ErasedEffect { events, requests, after, ..ErasedEffect::default() };
+    /// Changes the run without its function.
+    pub(super) fn batch<R>(
+        history: &History,
+        context: &Context,
+        change: impl FnOnce(&mut Batch<'_>) -> R,
+    ) -> Effect<Self, R> {
+        let mut batch = Batch::new(&history.ownership, context);
+        let reply = ReplySource::Ready(change(&mut batch));
+        Effect { effect: batch.into_effect(), reply }
+    }
+
+    pub(super) fn reject<R>(error: AskError, reply: R) -> Effect<Self, R> {
+        let requests = vec![SystemRequest::Invalid(error)];
+        let effect = ErasedEffect { requests, ..ErasedEffect::default() };
         Effect { effect, reply: ReplySource::Ready(reply) }
     }
 
-    fn reject<R>(error: AskError, reply: R) -> Effect<Self, R> {
-        Self::effect(Vec::new(), vec![SystemRequest::Invalid(error)], reply)
-    }
-
     /// Passes an event to the function. Replies with the default if that has returned.
-    fn turn<R: Default>(
+    pub(super) fn turn<R: Default>(
         history: &History,
         context: &Context,
         event: impl FnOnce(&mut Turn<'_>) -> R,
@@ -111,18 +120,51 @@ impl<W: Workflow> Run<W> {
         let reply = if turn.has_returned() { R::default() } else { event(&mut turn) };
         Effect { effect: turn.finish(), reply: ReplySource::Ready(reply) }
     }
-}
 
-fn cancel(turn: &mut Turn<'_>, context: &Context) {
-    if !turn.replay().ledger.is_cancelled {
-        turn.feed(Record::Cancelled { at: context.now() });
+    /// Handles the result of a call or a child, which may outlast its history or its run.
+    pub(super) fn end_work(
+        history: &History,
+        context: &Context,
+        (id, result): (WorkId, StepResult),
+    ) -> Effect<Self, ()> {
+        if history.end.is_some() {
+            return Self::batch(history, context, |batch| batch.release(id));
+        }
+        let mut turn = Turn::begin(Code::of::<W>(), history, context);
+        turn.end_step(id, result);
+        turn.batch.release(id);
+        Effect { effect: turn.finish(), reply: ReplySource::Ready(()) }
     }
-}
 
-/// Returns the sender and the number of the delivery that is being handled.
-fn delivery(context: &Context) -> Option<(&EntityId, u64)> {
-    let Origin::Delivery { from, number, .. } = context.origin.as_deref()? else { return None };
-    Some((from, *number))
+    /// Passes a signal to the function, as an update if it has the name of a command that waits.
+    /// Replies `false` if the run has ended.
+    fn signal<S: Command>(
+        (history, context): (&History, &Context),
+        signal: &S,
+        waiting: Option<&str>,
+    ) -> Effect<Self, bool> {
+        let Call { command: name, version, payload } = match Call::for_storage(signal) {
+            Ok(call) => call,
+            Err(error) => return Self::reject(AskError::Codec(error), false),
+        };
+        let mut refusal = None;
+        let effect = Self::turn(history, context, |turn| {
+            let (entity, at) = (context.id().clone(), context.now());
+            if turn.replay().ledger.signals >= MAX_STEPS {
+                let (what, limit) = ("signals".into(), MAX_STEPS);
+                refusal = Some(AskError::LimitReached { entity, what, limit });
+            } else if turn.is_behind() {
+                // The signal would win over a deadline that has passed.
+                refusal = Some(AskError::Busy { entity, waiting: MAX_PER_TURN });
+            } else if let Some(number) = waiting.map(|command| turn.promise(command)) {
+                turn.feed(Record::Requested { at, name, version, payload, number });
+            } else {
+                turn.feed(Record::Signalled { at, name, version, payload });
+            }
+            true
+        });
+        refusal.map_or(effect, |error| Self::reject(error, false))
+    }
 }
 
 impl<W: Workflow> Handle<Start<W>> for Run<W> {
@@ -142,25 +184,41 @@ impl<W: Workflow> Handle<Start<W>> for Run<W> {
 
 impl<W: Workflow, S: Command> Handle<Signal<S>> for Run<W> {
     fn handle(&self, history: &History, it: Signal<S>, context: &Context) -> Effect<Self, bool> {
-        let Call { command: name, version, payload } = match Call::for_storage(&it) {
-            Ok(call) => call,
-            Err(error) => return Self::reject(AskError::Codec(error), false),
+        Self::signal((history, context), &it, None)
+    }
+}
+
+type Updated<S> = Result<<S as Command>::Reply, UpdateError>;
+
+impl<W: Workflow, S: Command> Handle<Update<S>> for Run<W> {
+    fn handle(&self, history: &History, it: Update<S>, cx: &Context) -> Effect<Self, Updated<S>> {
+        if cx.level < AMENDED_LEVEL {
+            return Self::reject(
+                AskError::needs_level(AMENDED_LEVEL, cx.level),
+                Err(UpdateError::Ended),
+            );
+        }
+        let mut effect = Self::signal((history, cx), &Signal(it.0), Some(Update::<S>::NAME)).effect;
+        let reply = match effect.waiter() {
+            Some(_) => ReplySource::Elsewhere,
+            None => ReplySource::Ready(Err(UpdateError::Ended)),
         };
-        let mut refusal = None;
-        let effect = Self::turn(history, context, |turn| {
-            let entity = context.id().clone();
-            if turn.replay().ledger.signals >= MAX_STEPS {
-                let (what, limit) = ("signals".into(), MAX_STEPS);
-                refusal = Some(AskError::LimitReached { entity, what, limit });
-            } else if turn.is_behind() {
-                // The signal would win over a deadline that has passed.
-                refusal = Some(AskError::Busy { entity, waiting: MAX_PER_TURN });
-            } else {
-                turn.feed(Record::Signalled { at: context.now(), name, version, payload });
-            }
-            true
-        });
-        refusal.map_or(effect, |error| Self::reject(error, false))
+        Effect { effect, reply }
+    }
+}
+
+impl<W: Workflow, S: Command> Handle<Resumed<Update<S>, Promise>> for Run<W> {
+    fn handle(
+        &self,
+        history: &History,
+        it: Resumed<Update<S>, Promise>,
+        _: &Context,
+    ) -> Effect<Self, Updated<S>> {
+        Effect::reply(match (it.result, &history.end) {
+            (Ok(Some(reply)), _) => decode_reply::<S>(&reply).or(Err(UpdateError::Unanswered)),
+            (Err(ActivityFailure::Cancelled), Some(Ok(_))) => Err(UpdateError::Ended),
+            _ => Err(UpdateError::Unanswered),
+        })
     }
 }
 
@@ -170,7 +228,7 @@ impl<W: Workflow> Handle<Cancel> for Run<W> {
             return Effect::reply(false);
         }
         Self::turn(history, context, |turn| {
-            cancel(turn, context);
+            turn.cancel();
             true
         })
     }
@@ -212,7 +270,7 @@ impl<W: Workflow, A: Command> Handle<Finished<A>> for Run<W> {
             Ok(Err(error)) => return Self::reject(AskError::Codec(error), ()),
             Err(failure) => Err(StepError::Activity(failure)),
         };
-        Self::turn(history, context, |turn| turn.end_step((Action::Call, *number), result))
+        Self::end_work(history, context, (WorkId::Call(*number), result))
     }
 }
 
@@ -227,12 +285,16 @@ impl<W: Workflow> Handle<Answered> for Run<W> {
             }
             result => result.map_err(StepError::Undelivered),
         };
+        // A child that has received its start sends the result itself.
+        let undelivered = matches!(result, Err(StepError::Undelivered(_)));
+        if undelivered && history.ownership.work.contains_key(&WorkId::Child(number)) {
+            return Self::end_work(history, context, (WorkId::Child(number), result));
+        }
         Self::turn(history, context, |turn| {
-            // A child that has received its start sends the result itself.
-            if let Err(StepError::Undelivered(_)) = result {
-                turn.end_step((Action::Child, number), result.clone());
+            if undelivered {
+                turn.end_step(WorkId::Child(number), result.clone());
             }
-            turn.end_step((Action::Ask, number), result);
+            turn.end_step(WorkId::Ask(number), result);
             if is_erased {
                 turn.lose_child(&by);
             }
@@ -240,73 +302,23 @@ impl<W: Workflow> Handle<Answered> for Run<W> {
     }
 }
 
-impl<W: Workflow> Handle<Adopt> for Run<W> {
-    fn handle(&self, history: &History, it: Adopt, context: &Context) -> Effect<Self, ()> {
-        let Adopt(seed, version, input) = it;
-        let Some((parent, number)) = delivery(context) else { return Effect::reply(()) };
-        let adopted = Record::Adopted { parent: parent.clone(), number, seed };
-        if !history.has_started() {
-            if let Err(error) = W::decode(version, &input) {
-                return Self::reject(AskError::Codec(error), ());
-            }
-            return Self::turn(history, context, |turn| {
-                turn.feed(adopted);
-                turn.start((version, input), Some(seed));
-            });
-        }
-        // A parent that has lost the step in a restore takes it again, with the same seed.
-        let is_own = history.parent().is_some_and(|it| (&it.id, it.seed) == (parent, seed));
-        let result = match history.end.clone() {
-            _ if !is_own => Err(StepError::AlreadyStarted),
-            Some(end) => end.map_err(StepError::ChildTerminated),
-            None => return Self::effect(vec![adopted], Vec::new(), ()),
-        };
-        Self::effect(Vec::new(), vec![answer(parent, number, result)], ())
-    }
-}
-
-impl<W: Workflow> Handle<CancelChild> for Run<W> {
-    fn handle(&self, history: &History, it: CancelChild, context: &Context) -> Effect<Self, ()> {
-        let Some((parent, _)) = delivery(context) else { return Effect::reply(()) };
-        if history.parent().is_some_and(|own| (&own.id, own.number) == (parent, it.0)) {
-            return Self::turn(history, context, |turn| cancel(turn, context));
-        }
-        let deleted = Err(StepError::ChildTerminated("it was deleted".to_owned()));
-        Self::effect(Vec::new(), vec![answer(parent, it.0, deleted)], ())
-    }
-}
-
-impl<W: Workflow> Handle<ChildEnded> for Run<W> {
-    fn handle(&self, history: &History, it: ChildEnded, context: &Context) -> Effect<Self, ()> {
-        Self::turn(history, context, |turn| turn.end_step((Action::Child, it.0), it.1))
-    }
-}
-
 impl<W: Workflow> Handle<Resume> for Run<W> {
     fn handle(&self, history: &History, _: Resume, context: &Context) -> Effect<Self, ()> {
-        match &history.end {
-            // An operator has terminated the run while it was quarantined.
-            Some(Err(reason)) => {
-                Self::effect(Vec::new(), termination(Code::of::<W>(), history, reason), ())
-            }
-            _ => Self::turn(history, context, |_| ()),
+        match history.end {
+            Some(_) => Self::batch(history, context, |batch| ending::sweep(batch, None)),
+            None => Self::turn(history, context, |_| ()),
         }
-    }
-}
-
-impl<W: Workflow> Handle<Terminate> for Run<W> {
-    fn handle(&self, history: &History, it: Terminate, _: &Context) -> Effect<Self, bool> {
-        if !history.is_running() {
-            return Effect::reply(false);
-        }
-        let requests = termination(Code::of::<W>(), history, &it.reason);
-        Self::effect(vec![Record::Terminated { reason: it.reason }], requests, true)
     }
 }
 
 impl<W: Workflow> Handle<Expire> for Run<W> {
     fn handle(&self, history: &History, _: Expire, _: &Context) -> Effect<Self, ()> {
-        let effect = ErasedEffect { delete: history.end.is_some(), ..ErasedEffect::default() };
+        let mut effect = ErasedEffect::default();
+        match history.ownership.sweep {
+            // A deletion would end the sweep.
+            Some(_) => effect.requests.push(requests::expire(Duration::from_secs(1))),
+            None => effect.delete = history.end.is_some(),
+        }
         Effect { effect, reply: ReplySource::Ready(()) }
     }
 }

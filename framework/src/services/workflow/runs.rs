@@ -270,9 +270,12 @@ impl Reading {
         self.status = match event {
             "finished" => Some(RunStatus::Finished),
             "terminated" => Some(RunStatus::Terminated),
-            "signalled" => return self.status = self.status.or(Some(RunStatus::NotStarted)),
+            "signalled" | "update-received" => {
+                return self.status = self.status.or(Some(RunStatus::NotStarted));
+            }
             _ if is_marker(event) => None,
-            _ if is_reserved(event) || event == "restart-requested" => return,
+            "restart-requested" | "work-owned" | "work-released" | "work-swept" => return,
+            _ if is_reserved(event) => return,
             _ => Some(RunStatus::Running),
         };
         self.is_decided = true;

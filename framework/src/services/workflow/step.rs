@@ -12,9 +12,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{
     execution::Execution,
-    record::{Action, Signature, StepError},
-    steps::{Planned, Work},
-    waits::Value,
+    record::{Action, Signature, StepError, Value},
+    steps::{Planned, StepOptions, Work},
 };
 use crate::codec::CodecError;
 
@@ -38,7 +37,7 @@ pub(super) fn plan(action: Action, name: &str, digest: u64, work: Work) -> Plann
     let position = u64::from(site.line()) << 32 | u64::from(site.column());
     let site = xxh3_64_with_seed(site.file().as_bytes(), position) as u32;
     let what = Signature { action, name: name.to_owned(), version: 0, digest };
-    Planned { what, input: digest, site, work }
+    Planned { what, input: digest, site, work, options: StepOptions::default() }
 }
 
 /// Decodes the value of a step or a signal. If that fails, the run cannot continue.
@@ -46,7 +45,7 @@ pub(super) fn decode<T>(
     execution: &RefCell<Execution>,
     step: Option<&(u32, Signature)>,
     read: Read<T>,
-    (version, bytes): Value,
+    value: &Value,
 ) -> Option<T> {
     let failed = |error: CodecError| {
         let of =
@@ -54,7 +53,7 @@ pub(super) fn decode<T>(
         let reason = format!("cannot decode the payload of {of}: {error}");
         execution.borrow_mut().fail(reason, step.map(|(step, _)| *step));
     };
-    read(version, &bytes).map_err(failed).ok()
+    read(value.version, &value.payload).map_err(failed).ok()
 }
 
 impl<T> Step<T> {
@@ -64,30 +63,55 @@ impl<T> Step<T> {
     /// Await the step afterwards: a running attempt can still succeed, and a child still has an
     /// output.
     #[track_caller]
-    pub fn cancel(self) -> Self {
+    pub fn cancel(mut self) -> Self {
+        self.follow_exchange();
         match &self.step {
             Some((step, what)) if what.action == Action::Call => {
                 let work = Work::CancelCall(*step);
                 let planned = plan(Action::CancelCall, &what.name, (*step).into(), work);
                 self.execution.borrow_mut().begin(planned);
             }
-            Some((step, _)) => self.execution.borrow_mut().cancel_child(*step),
+            Some((step, _)) => self.execution.borrow_mut().cancel_step(*step),
             None => {}
         }
         self
     }
+
+    /// Takes the number of the step that the future waits for, which a tie may have changed.
+    fn follow_exchange(&mut self) {
+        let current = self.execution.borrow().waits.step(self.wait);
+        if let Some(((step, _), current)) = self.step.as_mut().zip(current) {
+            *step = current;
+        }
+    }
+
+    pub(super) fn poll_value(&mut self, context: &Context<'_>) -> Poll<Result<Value, StepError>> {
+        self.follow_exchange();
+        let place = (context.waker(), std::ptr::from_ref(self).addr());
+        let Execution { waits, is_shielded, fault, .. } = &mut *self.execution.borrow_mut();
+        let polled = fault.is_none().then(|| waits.poll(self.wait, place, *is_shielded));
+        polled.flatten().map_or(Poll::Pending, Poll::Ready)
+    }
+}
+
+/// Decodes a value like [`decode`]. If it is an update, its sender gets no reply.
+pub(super) fn take<T>(
+    execution: &RefCell<Execution>,
+    step: Option<&(u32, Signature)>,
+    read: Read<T>,
+    value: &Value,
+) -> Option<T> {
+    value.promise.into_iter().for_each(|number| execution.borrow_mut().answer(number, None));
+    decode(execution, step, read, value)
 }
 
 impl<T> Future for Step<T> {
     type Output = Result<T, StepError>;
 
-    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let polled = {
-            let Execution { waits, is_shielded, fault, .. } = &mut *self.execution.borrow_mut();
-            fault.is_none().then(|| waits.poll(self.wait, context.waker(), *is_shielded)).flatten()
-        };
-        let read = |value| decode(&self.execution, self.step.as_ref(), self.read, value);
-        polled.and_then(|result| result.map(read).transpose()).map_or(Poll::Pending, Poll::Ready)
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let value = std::task::ready!(self.poll_value(context))?;
+        let decoded = take(&self.execution, self.step.as_ref(), self.read, &value);
+        decoded.map_or(Poll::Pending, |decoded| Poll::Ready(Ok(decoded)))
     }
 }
 

@@ -1,19 +1,54 @@
 //! Matching the steps that a workflow's function begins with those that its history has.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, rc::Rc};
 
 use duractor_journal::{EntityId, Timestamp};
 
-use super::record::{Action, MAX_VALUE_BYTES, Record, Recorded, Signature};
-use crate::{entity::system_state::Call, support::counted::Counted};
+use super::{
+    policy::ClosePolicy,
+    record::{Action, MAX_VALUE_BYTES, Record, Recorded, Signature},
+};
+use crate::{
+    entity::{call_options::CallOptions, system_state::Call},
+    support::counted::Counted,
+};
 
 /// The most steps, and the most signals, in a history. A recovery replays all of them.
 pub(super) const MAX_STEPS: usize = 5_000;
 /// The most steps in a history that is being compensated, or has been told of the limit.
 pub(super) const MAX_STEPS_TO_END: usize = 4 * MAX_STEPS;
-/// The most steps that begin at once, and the most bytes in their inputs. They fit in one batch.
-const MAX_NEW_STEPS: usize = 1_000;
-const MAX_NEW_BYTES: usize = 8_000_000;
+/// The most events that the new steps of one batch cause, and the most bytes in their inputs. Further
+/// steps wait for the next batch.
+const MAX_NEW_EVENTS: usize = 2_500;
+const MAX_NEW_BYTES: usize = 9 * MAX_VALUE_BYTES;
+
+/// What a batch can still take.
+pub(super) struct Room {
+    events: usize,
+    bytes: usize,
+}
+
+impl Default for Room {
+    fn default() -> Self {
+        Self { events: MAX_NEW_EVENTS, bytes: MAX_NEW_BYTES }
+    }
+}
+
+impl Room {
+    /// Takes this much room. Returns `false` if there is less.
+    pub(super) fn take(&mut self, events: usize, bytes: usize) -> bool {
+        let left = self.events.checked_sub(events).zip(self.bytes.checked_sub(bytes));
+        left.map(|(events, bytes)| *self = Self { events, bytes }).is_some()
+    }
+}
+
+/// The options of a call or a child.
+#[derive(Clone, Default)]
+pub(super) struct StepOptions {
+    pub(super) policy: ClosePolicy,
+    pub(super) call: Option<CallOptions>,
+    pub(super) key: Option<Rc<str>>,
+}
 
 /// The work that a new step asks of its entity.
 pub(super) enum Work {
@@ -37,6 +72,7 @@ pub(super) struct Planned {
     pub(super) input: u64,
     pub(super) site: u32,
     pub(super) work: Work,
+    pub(super) options: StepOptions,
 }
 
 /// The reason why a function cannot continue. Operators without access to payloads see as much of
@@ -65,11 +101,13 @@ pub(super) struct Steps {
     /// The recorded steps that the function has not begun yet. Those that began together form a
     /// group, within which any order matches, because `select!` polls its branches at random.
     expected: VecDeque<VecDeque<Counted<Recorded>>>,
+    /// Whether the last recorded group lacks steps that were queued for a later batch.
+    is_open: bool,
     /// The steps that the history does not have yet.
-    new: Vec<(u32, Planned)>,
+    new: VecDeque<(u32, Planned)>,
     new_bytes: usize,
-    /// How many of them have begun since the latest new event, and the bytes in their inputs.
-    pub(super) at_once: (usize, usize),
+    /// How many of them are calls, commands and children that will be executed.
+    new_work: usize,
     pub(super) sites: Sites,
     /// The highest number of a step, including those that are expected.
     pub(super) last: u32,
@@ -78,6 +116,16 @@ pub(super) struct Steps {
 }
 
 impl Planned {
+    /// Returns the size of the input, if the step is executed and has one.
+    fn bytes(&self) -> Option<usize> {
+        match &self.work {
+            Work::Call(call) | Work::Ask(_, call) | Work::Child(_, call) => {
+                Some(call.payload.len())
+            }
+            _ => None,
+        }
+    }
+
     fn has_input_of(&self, recorded: &Recorded) -> bool {
         match recorded.exact {
             Some((input, _)) => input == self.input,
@@ -103,11 +151,31 @@ impl Planned {
 
 impl Steps {
     pub(super) fn expect(&mut self, records: &[Record]) {
-        let groups = records.split(|it| it.step().is_none()).filter(|group| !group.is_empty());
-        let steps =
-            |group: &[Record]| group.iter().filter_map(Record::recorded).map(Counted).collect();
-        self.expected.extend(groups.map(steps));
-        self.last = records.iter().filter_map(Record::step).fold(self.last, u32::max);
+        let mut is_in_group = false;
+        for record in records {
+            let Some(recorded) = record.recorded() else {
+                self.is_open |= matches!(record, Record::Queued {});
+                is_in_group &= self.is_open;
+                continue;
+            };
+            self.last = self.last.max(recorded.step);
+            match self.expected.back_mut().filter(|_| is_in_group) {
+                Some(group) => group.push_back(Counted(recorded)),
+                None => self.expected.push_back([Counted(recorded)].into()),
+            }
+            (is_in_group, self.is_open) = (true, false);
+        }
+    }
+
+    /// Returns whether the next step may be one that was queued, and so is not recorded.
+    fn may_be_queued(&self) -> bool {
+        self.is_open && self.expected.len() <= 1
+    }
+
+    /// Returns whether the function has passed the recorded steps, and has not reached the end of
+    /// those that were queued.
+    pub(super) fn is_in_queue(&self) -> bool {
+        self.is_open && self.expected.is_empty()
     }
 
     /// Returns the recorded steps that the function has not begun, oldest first.
@@ -117,11 +185,13 @@ impl Steps {
 
     /// Takes the recorded step that matches best.
     pub(super) fn take_expected(&mut self, planned: &Planned) -> Option<Recorded> {
+        let may_be_queued = self.may_be_queued();
         let group = self.expected.front_mut()?;
         let find = |limit| group.iter().position(|it| planned.distance(it) == Some(limit));
         let first_equal = group.iter().position(|it| matches!(planned.distance(it), Some(0 | 1)));
         let at_site = first_equal.filter(|_| self.sites != Sites::Ignored).and_then(|_| find(0));
-        let Counted(found) = group.remove(at_site.or(first_equal).or_else(|| find(2))?)?;
+        let changed = || find(2).filter(|_| !may_be_queued);
+        let Counted(found) = group.remove(at_site.or(first_equal).or_else(changed)?)?;
         let is_last = self.expected.pop_front_if(|group| group.is_empty()).is_some();
         self.sites = match self.sites {
             Sites::Trusted if at_site > first_equal => Sites::Decisive,
@@ -136,7 +206,7 @@ impl Steps {
     /// Adds a step that the history does not have, under the number [`last`](Self::last).
     pub(super) fn add(&mut self, planned: Planned) -> Result<(), Fault> {
         let (step, what) = (self.last, &planned.what);
-        if let Some(group) = self.expected.front() {
+        if let Some(group) = self.expected.front().filter(|_| !self.may_be_queued()) {
             let same = group.iter().find(|it| it.what.name == what.name);
             let Recorded { step, what: recorded, .. } = &**same.unwrap_or(&group[0]);
             let input = if same.is_some() { " with another input" } else { "" };
@@ -144,24 +214,19 @@ impl Steps {
                 format!("workflow step {step} was {recorded}, but the code now has {what}{input}");
             return Err(Fault { reason, step: Some(*step) });
         }
-        let bytes = match &planned.work {
-            Work::Call(call) | Work::Ask(_, call) | Work::Child(_, call) => call.payload.len(),
-            _ => 0,
-        };
-        self.new_bytes += bytes;
-        self.at_once = (self.at_once.0 + 1, self.at_once.1 + bytes);
+        let bytes = planned.bytes();
         let limits = [
             (step as usize, MAX_STEPS_TO_END, "steps in a workflow"),
-            (self.at_once.0, MAX_NEW_STEPS, "steps that begin at once"),
-            (bytes, MAX_VALUE_BYTES, "bytes in an input"),
-            (self.at_once.1, MAX_NEW_BYTES, "bytes in the steps that begin at once"),
+            (bytes.unwrap_or(0), MAX_VALUE_BYTES, "bytes in an input"),
         ];
         if let Some((_, limit, of)) = limits.into_iter().find(|(value, limit, _)| value > limit) {
             let reason = format!("workflow step {step}, {what}, exceeds the limit of {limit} {of}");
             return Err(Fault { reason, step: None });
         }
         self.begun += 1;
-        self.new.push((step, planned));
+        self.new_bytes += bytes.unwrap_or(0);
+        self.new_work += usize::from(bytes.is_some());
+        self.new.push_back((step, planned));
         Ok(())
     }
 
@@ -171,18 +236,24 @@ impl Steps {
 
     /// Returns whether a new step is a call, a command or a child that will be executed.
     pub(super) fn has_new_work(&self) -> bool {
-        self.new
-            .iter()
-            .any(|(_, it)| matches!(it.work, Work::Call(_) | Work::Ask(..) | Work::Child(..)))
+        self.new_work > 0
     }
 
     /// Returns whether the batch of the new steps has room for those of another event.
     pub(super) fn has_room(&self) -> bool {
-        self.new.len() < MAX_NEW_STEPS / 4 && self.new_bytes < MAX_VALUE_BYTES
+        self.new.len() < MAX_NEW_EVENTS / 10 && self.new_bytes < MAX_VALUE_BYTES
     }
 
-    pub(super) fn take_new(&mut self) -> Vec<(u32, Planned)> {
-        self.new_bytes = 0;
-        std::mem::take(&mut self.new)
+    /// Takes the oldest new steps that fit.
+    pub(super) fn take_new(&mut self, room: &mut Room) -> Vec<(u32, Planned)> {
+        let mut fits = |(_, it): &mut (u32, Planned)| {
+            room.take(2 + usize::from(it.options.call.is_some()), it.bytes().unwrap_or(0))
+        };
+        let taken = Vec::from_iter(std::iter::from_fn(|| self.new.pop_front_if(&mut fits)));
+        for bytes in taken.iter().filter_map(|(_, planned)| planned.bytes()) {
+            (self.new_bytes, self.new_work) = (self.new_bytes - bytes, self.new_work - 1);
+        }
+        self.is_open &= taken.is_empty() || self.has_new();
+        taken
     }
 }

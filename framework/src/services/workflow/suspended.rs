@@ -53,7 +53,12 @@ pub(super) fn resume(code: Code, id: &EntityId, history: &History) -> Replay {
     if history.records.len() > seen + added.len() {
         replay.catch_up(history, (seen + added.len(), history.handled()));
     }
-    replay
+    // Another thread's copy may have taken another branch of a tie.
+    if replay.may_be_mistaken() {
+        Replay::new(code, id, history, history.handled())
+    } else {
+        replay
+    }
 }
 
 /// Keeps a function for the next turn, which should find the `added` records after the history.
@@ -85,7 +90,9 @@ impl Suspended {
         };
         // Another thread may have recorded the steps that this copy has begun.
         let execution = self.replay.execution();
-        let is_ahead = execution.steps.has_new() || execution.progress.is_some();
+        let is_ahead = execution.has_unrecorded()
+            || execution.progress.is_some()
+            || !execution.ties.new.is_empty();
         later.len() >= self.added.len()
             && later.iter().zip(&self.added).all(is_same)
             && (!is_ahead || later.len() == self.added.len())

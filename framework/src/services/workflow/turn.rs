@@ -7,28 +7,29 @@ use bytes::Bytes;
 use duractor_journal::EntityId;
 
 use super::{
-    commands::{Adopt, CancelChild},
-    committed::on_commit,
+    batch::{Batch, MAX_PER_TURN},
+    commands::Adopt,
+    ending,
     execution::End,
     history::{self, History},
-    record::{Action, REFUSED, REVISED_LEVEL, Record, Recorded, StepError, StepResult},
+    keys,
+    owned::Ownership,
+    policy::{Cause, ClosePolicy, Owned, WorkId},
+    record::{REFUSED, REVISED_LEVEL, Record, Recorded, StepError, StepResult},
     replay::{Code, Replay},
     requests::{self, cancel_call, deliver, then},
-    steps::{Planned, Work},
+    steps::{Planned, Room, Work},
     suspended,
 };
 use crate::entity::{
     context::Context,
-    erased::Events,
     erased_effect::ErasedEffect,
-    error::{AskError, UNKNOWN_LEVEL},
-    system_state::{AssignedNumbers, SystemRequest, activities::CallKey},
+    error::UNKNOWN_LEVEL,
+    system_state::{SystemRequest, activities::CallKey},
 };
 
 /// The delay after a fault until the run is recovered, and so quarantined.
 const FAULT_DELAY: Duration = Duration::from_secs(1);
-/// The most sleeps that one turn ends, and the most children that it cancels.
-pub(super) const MAX_PER_TURN: usize = 256;
 
 pub(super) struct Turn<'a> {
     code: Code,
@@ -36,18 +37,17 @@ pub(super) struct Turn<'a> {
     /// The history that the function runs on. It is a copy after a restart or a continuation.
     history: Cow<'a, History>,
     replay: Replay,
-    records: Vec<Record>,
-    /// How many of these records the history has.
+    pub(super) batch: Batch<'a>,
+    /// How many of the batch's records the history has.
     applied: usize,
     /// How many records at the end no code had handled before this turn.
     unhandled: usize,
-    requests: Vec<SystemRequest>,
-    /// They come last, because they would take numbers from the calls after them.
-    cancellations: Vec<SystemRequest>,
-    numbers: AssignedNumbers,
+    room: Room,
+    /// How many more steps the turn may cancel, and updates it may answer.
+    chores: usize,
+    /// The number of the promise that the turn has made.
+    promise: Option<u64>,
     has_continued: bool,
-    /// Whether some member's release could not read the new records.
-    needs_upgrade: bool,
 }
 
 impl<'a> Turn<'a> {
@@ -59,46 +59,55 @@ impl<'a> Turn<'a> {
             context,
             history: Cow::Borrowed(history),
             replay: suspended::resume(code, context.id(), history),
-            records: Vec::new(),
+            batch: Batch::new(&history.ownership, context),
             applied: 0,
             unhandled: 0,
-            requests: Vec::new(),
-            cancellations: Vec::new(),
-            numbers: context.numbers,
+            room: Room::default(),
+            chores: MAX_PER_TURN,
+            promise: None,
             has_continued: false,
-            needs_upgrade: false,
         };
         if history.must_restart {
             turn.restart();
         }
         let ledger = &turn.replay.ledger;
-        if ledger.has_started() && !ledger.is_revised && context.level >= REVISED_LEVEL {
+        if ledger.has_started && !ledger.is_revised && context.level >= REVISED_LEVEL {
             turn.feed(Record::Revised { seed: None });
         }
-        for _ in 0..MAX_PER_TURN {
-            let has_room = turn.replay.execution().steps.has_room();
-            let Some((step, result)) = turn.overdue().filter(|_| has_room) else { break };
-            turn.feed(Record::Ended { at: context.now(), step, result });
+        if turn.replay.ledger.is_cancelled {
+            turn.watch_cancellation();
         }
+        turn.pass_time();
         turn.continue_as_new();
         turn
     }
 
-    /// Returns the next step that ends by itself. A new step must be recorded before it ends.
-    fn overdue(&self) -> Option<(u32, StepResult)> {
-        let mut execution = self.replay.execution();
-        if execution.fault.is_some() || execution.end.is_some() {
-            return None;
+    /// Ends the steps that end by themselves, and repeats a cancellation that is being ignored.
+    fn pass_time(&mut self) {
+        let at = self.context.now();
+        for _ in 0..MAX_PER_TURN {
+            let has_room = self.replay.execution().steps.has_room();
+            let refused = self.replay.ledger.refused.first().filter(|_| self.replay.is_waiting());
+            let refused = refused.map(|step| (*step, Err(StepError::LimitReached)));
+            let next = refused.or_else(|| Some((self.overdue()?, Ok(Bytes::new()))));
+            let Some((step, result)) = next.filter(|_| has_room) else { break };
+            self.feed(Record::Ended { at, step, result });
         }
-        if let Some(step) = self.replay.ledger.refused.first() {
-            return Some((*step, Err(StepError::LimitReached)));
+        if self.is_behind() && self.batch.is_amended() {
+            self.feed(Record::Elapsed { at, last_step: self.history.last_step });
         }
-        let (due, step) = execution.waits.next_sleep()?;
-        let is_due = due <= self.context.now() && step <= self.history.last_step;
-        is_due.then(|| (step, Ok(Bytes::new())))
+        let due = self.replay.execution().waits.next_repetition();
+        if let Some((_, ignored)) = due.filter(|(due, _)| *due <= at && self.replay.is_waiting()) {
+            self.feed(Record::CancelledAgain { at, ignored });
+        }
     }
 
-    /// Returns whether more deadlines have passed than one turn can handle.
+    /// Returns the next sleep that has ended. A new step must be recorded before it ends.
+    fn overdue(&self) -> Option<u32> {
+        self.replay.overdue(self.context.now(), self.history.last_step)
+    }
+
+    /// Returns whether more deadlines have passed than a turn can handle below cluster level 9.
     pub(super) fn is_behind(&self) -> bool {
         self.overdue().is_some()
     }
@@ -114,12 +123,13 @@ impl<'a> Turn<'a> {
 
     /// Starts the function. A run that is not a child takes its seed from the time.
     pub(super) fn start(&mut self, (version, input): (u16, Bytes), seed: Option<CallKey>) {
-        let at = self.context.now();
-        let own = (self.context.level >= REVISED_LEVEL).then(|| u128::from(at.0).to_be_bytes());
+        let (at, level) = (self.context.now(), self.context.level);
+        let own = (level >= REVISED_LEVEL).then(|| keys::first_seed(at, self.batch.is_amended()));
         match seed.or(own) {
             Some(seed) => self.feed(Record::Revised { seed: Some(seed) }),
             // A run without a seed keeps random keys, so only an earlier release justifies one.
-            None => self.needs_upgrade |= self.context.level == UNKNOWN_LEVEL,
+            None if level == UNKNOWN_LEVEL => self.batch.require(REVISED_LEVEL),
+            None => {}
         }
         self.feed(Record::Started { at, version, input });
     }
@@ -127,13 +137,38 @@ impl<'a> Turn<'a> {
     /// Continues the function with a new event.
     pub(super) fn feed(&mut self, record: Record) {
         self.replay.feed(&record, true);
-        self.records.push(record);
+        self.batch.records.push(record);
         self.unhandled += 1;
     }
 
+    /// Cancels the run, or whatever has left its shield since an earlier cancellation.
+    pub(super) fn cancel(&mut self) {
+        if self.replay.ledger.is_cancelled {
+            return self.replay.execution().cancel_unshielded();
+        }
+        self.watch_cancellation();
+        self.feed(Record::Cancelled { at: self.context.now() });
+        self.batch.begin_sweep(Cause::Cancellation);
+    }
+
+    /// Begins to count how often the function ignores its cancellation.
+    fn watch_cancellation(&mut self) {
+        if self.batch.is_amended() && self.replay.execution().waits.ignored.is_none() {
+            self.feed(Record::Watched { ignored: 0 });
+        }
+    }
+
+    /// Makes the command with this name wait for a promise, and returns that promise's number.
+    pub(super) fn promise(&mut self, command: &str) -> u64 {
+        let [call, wait] = requests::promise(command);
+        let number = self.batch.request(call);
+        self.batch.request(wait);
+        *self.promise.insert(number)
+    }
+
     /// Continues the function with the result of a call or a delivery, if that is still a step.
-    pub(super) fn end_step(&mut self, (action, number): (Action, u64), result: StepResult) {
-        if let Some(step) = self.replay.ledger.step(action, number) {
+    pub(super) fn end_step(&mut self, id: WorkId, result: StepResult) {
+        if let Some(step) = self.replay.ledger.step(id) {
             self.feed(Record::Ended { at: self.context.now(), step, result });
         }
     }
@@ -141,22 +176,28 @@ impl<'a> Turn<'a> {
     /// Ends the step of a child that can no longer send its result.
     pub(super) fn lose_child(&mut self, child: &EntityId) {
         let is_it = |it: &EntityId| (it.kind(), it.key()) == (child.kind(), child.local_key());
-        let step = self.replay.execution().children.iter().find(|it| is_it(it.1)).map(|it| *it.0);
-        if let Some(step) = step {
-            let result = Err(StepError::ChildTerminated("it was erased".to_owned()));
-            self.feed(Record::Ended { at: self.context.now(), step, result });
+        let mut steps = self.replay.execution().stoppable();
+        steps.retain(|(_, child, _)| child.as_ref().is_some_and(is_it));
+        for (step, ..) in steps {
+            let Some(id) = self.replay.ledger.work(step) else { continue };
+            self.end_step(id, Err(StepError::ChildTerminated(ending::ERASED.to_owned())));
+            self.batch.release(id);
         }
     }
 
     /// Applies the records so far to a copy of the history, and runs the function on that.
     fn replace_history(&mut self, record: Record) {
         let is_new = matches!(record, Record::Continued { .. });
-        self.records.push(record);
+        self.batch.records.push(record);
+        if let Cow::Borrowed(history) = self.history {
+            self.history = Cow::Owned(history.without_ownership());
+        }
         let history = self.history.to_mut();
-        self.records[self.applied..].iter().for_each(|record| history.apply(record));
+        self.batch.records[self.applied..].iter().for_each(|record| history.apply(record));
         let handled = if is_new { 0 } else { history.handled() };
         self.replay = Replay::new(self.code, self.context.id(), history, handled);
-        (self.applied, self.unhandled) = (self.records.len(), history.records.len() - handled);
+        self.applied = self.batch.records.len();
+        self.unhandled = history.records.len() - handled;
     }
 
     /// Discards the steps that do not match the code.
@@ -170,21 +211,24 @@ impl<'a> Turn<'a> {
         }
         drop(execution);
         let steps = self.history.records.iter().filter_map(Record::recorded);
-        let ledger = &self.replay.ledger;
-        let is_pending = |it: &Recorded| ledger.step(Action::Call, it.number) == Some(it.step);
+        let step_of = |number| self.replay.ledger.step(WorkId::Call(number));
+        let is_pending = |it: &Recorded| step_of(it.number) == Some(it.step);
         let calls = steps.filter(|it| is_pending(it) && discarded.contains(&it.step));
-        self.cancellations.extend(calls.map(|call| cancel_call(call.number)));
+        self.batch.changes_of_calls.extend(calls.map(|call| cancel_call(call.number)));
         self.replace_history(Record::Restarted { discarded });
     }
 
     /// Takes the function's end, unless something must come first.
     fn take_end(&mut self, is_wanted: impl Fn(&End) -> bool) -> Option<End> {
-        let mut execution = self.replay.execution();
-        let is_ready = execution.fault.is_none() && execution.cancelling.len() <= MAX_PER_TURN;
-        let end = execution.end.take_if(|end| is_ready && is_wanted(end))?;
+        let execution = self.replay.execution();
+        execution.end.as_ref().filter(|end| execution.fault.is_none() && is_wanted(end))?;
         drop(execution);
         self.record_work();
-        Some(end)
+        if self.replay.execution().has_unrecorded() || self.batch.is_sweeping() {
+            return None;
+        }
+        ending::own_steps(&self.replay, &mut self.batch);
+        self.replay.execution().end.take()
     }
 
     /// Begins a new history if the function has asked for that. A turn does so only once.
@@ -196,65 +240,112 @@ impl<'a> Turn<'a> {
         };
         let consumed = mem::take(&mut self.replay.execution().waits.consumed);
         let consumed = consumed.into_iter().map(|(name, count)| (name.to_owned(), count)).collect();
-        let (at, seed) = (self.context.now(), self.key("", 0));
-        let (version, input) = (call.version, call.payload);
+        let (keys, is_amended) = (&self.replay.ledger.keys, self.batch.is_amended());
+        let kept = keys.kept_seed(self.history.restarts).filter(|_| is_amended);
+        let seed = kept.unwrap_or_else(|| keys.seed_from(self.key("", 0)));
+        let ignored = self.replay.execution().waits.ignored.filter(|_| is_amended);
+        self.batch.records.extend(ignored.map(|ignored| Record::Watched { ignored }));
+        self.batch.records.extend(kept.map(|_| Record::SeedKept { counts: Vec::new() }));
+        self.batch.require(REVISED_LEVEL);
         self.has_continued = true;
-        self.needs_upgrade |= !self.replay.ledger.is_revised;
+        let (at, version, input) = (self.context.now(), call.version, call.payload);
         self.replace_history(Record::Continued { at, version, input, seed, consumed });
     }
 
     fn key(&self, name: &str, digest: u64) -> CallKey {
-        self.replay.ledger.key(self.context.id(), self.history.restarts, (name, digest))
+        self.replay.ledger.keys.key(self.context.id(), self.history.restarts, (name, digest))
     }
 
-    /// Records what the function has asked for, and requests that work.
+    /// Records as much as fits of what the function has asked for, and requests that work.
     fn record_work(&mut self) {
-        let new = self.replay.execution().steps.take_new();
+        let new = self.replay.execution().steps.take_new(&mut self.room);
         new.into_iter().for_each(|(step, planned)| self.record_step(step, planned));
-        for _ in 0..MAX_PER_TURN {
-            let mut execution = self.replay.execution();
-            let Some(step) = execution.cancelling.pop_first() else { break };
-            let child = execution.children.get(&step).cloned().zip(self.replay.ledger.number(step));
-            if let Some((child, number)) = child {
-                self.requests.push(deliver(child, &CancelChild(number), then()));
-                self.numbers.delivery += 1;
-            }
-            self.records.push(Record::ChildCancelled { step });
+        let is_queued = self.replay.execution().steps.has_new();
+        if is_queued
+            && self.batch.records.last() != Some(&Record::Queued {})
+            && !planted!(QueueUnmarked)
+        {
+            self.batch.records.push(Record::Queued {});
+        }
+        let ties = mem::take(&mut self.replay.execution().ties.new);
+        if !ties.is_empty() && self.batch.is_amended() {
+            self.batch.records.push(Record::Ordered { ties });
+        }
+        // Everything else may follow from a step that is still queued.
+        if is_queued {
+            return;
+        }
+        while self.chores > 0 && (self.cancel_step() || self.answer_update()) {
+            self.chores -= 1;
         }
         let progress = self.replay.execution().progress.take();
         // An earlier release could not read the record, and would quarantine the run.
         let progress = progress.filter(|_| self.replay.ledger.is_revised);
         let changed = progress.filter(|json| self.history.progress() != Some(json));
-        self.records.extend(changed.map(|json| Record::Progressed { json }));
+        self.batch.records.extend(changed.map(|json| Record::Progressed { json }));
+        self.batch.sweep(|id| self.replay.ledger.step(id).is_some());
     }
 
-    fn record_step(&mut self, step: u32, Planned { mut what, input, site, work }: Planned) {
-        if self.replay.ledger.seed.is_some() {
+    /// Passes a cancellation on to the next child or call. Returns `false` if there is none.
+    fn cancel_step(&mut self) -> bool {
+        let Some((step, child)) = self.replay.execution().next_to_cancel() else { return false };
+        if let Some(id) = self.replay.ledger.work(step) {
+            self.batch.cancel(id.number(), child);
+        }
+        self.batch.records.push(Record::ChildCancelled { step });
+        true
+    }
+
+    /// Sends the next reply to an update. Returns `false` if there is none, or it does not fit.
+    fn answer_update(&mut self) -> bool {
+        let answers = &mut self.replay.execution().answers;
+        let bytes = |reply: &Option<Bytes>| reply.as_ref().map_or(0, Bytes::len);
+        let next = answers.first_entry().filter(|it| self.room.take(0, bytes(it.get())));
+        let Some((number, reply)) = next.map(|it| it.remove_entry()) else { return false };
+        self.promise.take_if(|promise| *promise == number);
+        self.batch.changes_of_calls.push(requests::keep_promise(number, &reply));
+        self.batch.records.push(Record::Replied { number });
+        true
+    }
+
+    fn record_step(&mut self, step: u32, planned: Planned) {
+        let Planned { mut what, input, site, work, options } = planned;
+        if self.replay.ledger.keys.has_seed() {
             what.digest = input;
         }
-        let is_new_kind = matches!(work, Work::Child(..) | Work::Refused);
-        self.needs_upgrade |= is_new_kind && !self.replay.ledger.is_revised;
+        if matches!(work, Work::Child(..) | Work::Refused) {
+            self.batch.require(REVISED_LEVEL);
+        }
+        let owned = |child| Owned { child, policy: options.policy, is_shielded: false };
         let number = match work {
             Work::Call(input) => {
-                let key = Some(self.key(&what.name, what.digest));
-                self.requests.push(SystemRequest::Call { key, input });
-                self.numbers.call += 1;
-                self.numbers.call
+                let key = match &options.key {
+                    Some(key) => keys::given(self.context.id(), &what.name, key),
+                    None => self.key(&what.name, what.digest),
+                };
+                let number = self.batch.request(SystemRequest::Call { key: Some(key), input });
+                if let Some(options) = options.call {
+                    self.batch.request(SystemRequest::Configure(options));
+                }
+                if options.policy != ClosePolicy::Abandon {
+                    self.batch.own(WorkId::Call(number), owned(None));
+                }
+                number
             }
             Work::Ask(to, call) => {
-                self.requests.push(SystemRequest::Deliver { to, call, then: then() });
-                self.numbers.delivery += 1;
-                self.numbers.delivery
+                self.batch.request(SystemRequest::Deliver { to, call, then: then() })
             }
             Work::Child(to, call) => {
-                let adopt = Adopt(self.key(&what.name, what.digest), call.version, call.payload);
-                self.requests.push(deliver(to, &adopt, then()));
-                self.numbers.delivery += 1;
-                self.numbers.delivery
+                let seed = self.replay.ledger.keys.seed_from(self.key(&what.name, what.digest));
+                let adopt = Adopt(seed, call.version, call.payload);
+                let number = self.batch.request(deliver(to.clone(), &adopt, then()));
+                self.batch.own(WorkId::Child(number), owned(Some(to)));
+                number
             }
             Work::Sleep(due) => due.0,
             Work::CancelCall(step) => {
-                self.cancellations.extend(self.replay.ledger.number(step).map(cancel_call));
+                let call = self.replay.ledger.work(step);
+                self.batch.changes_of_calls.extend(call.map(|it| cancel_call(it.number())));
                 0
             }
             Work::Patch(after) => after,
@@ -265,19 +356,21 @@ impl<'a> Turn<'a> {
             false => Record::Began { step, what, number },
         };
         self.replay.ledger.add(&record);
-        self.records.push(record);
+        self.batch.records.push(record);
     }
 
     /// Returns the request for the run's next turn.
     fn next_turn(&self) -> SystemRequest {
         let mut execution = self.replay.execution();
         let has_work = execution.end.is_some()
-            || !execution.cancelling.is_empty()
+            || execution.has_unrecorded()
+            || self.batch.is_sweeping()
             || !self.replay.ledger.refused.is_empty();
-        match has_work {
-            true => requests::resume_after(Duration::ZERO),
-            false => requests::resume(execution.waits.next_sleep().map(|(due, _)| due)),
+        if has_work {
+            return requests::resume_after(Duration::ZERO);
         }
+        let due = [execution.waits.next_sleep(), execution.waits.next_repetition()];
+        requests::resume(due.into_iter().flatten().map(|(due, _)| due).min())
     }
 
     pub(super) fn finish(mut self) -> ErasedEffect {
@@ -286,33 +379,31 @@ impl<'a> Turn<'a> {
         let returned = self.take_end(|end| matches!(end, End::Returned(_)));
         let has_ended = returned.is_some();
         if let Some(End::Returned(reply)) = returned {
-            let parent = history::parent(self.history.records.iter().chain(&self.records));
-            self.requests.extend(requests::ending(self.code, parent, Ok(reply.clone())));
-            self.records.push(Record::Finished { reply });
+            let parent = history::parent(self.history.records.iter().chain(&self.batch.records));
+            self.batch.records.push(Record::Finished { reply: reply.clone() });
+            ending::finish(self.code, &mut self.batch, parent, reply);
+            // The requests of an end see only the promises of earlier batches.
+            self.batch.changes_of_calls.extend(self.promise.map(cancel_call));
         } else if is_faulty {
             // The events are kept, and the recovery that follows finds the fault again.
             if self.replay.ledger.is_revised && self.unhandled > 0 {
-                self.records.push(Record::Stalled { records: self.unhandled as u32 });
+                self.batch.records.push(Record::Stalled { records: self.unhandled as u32 });
             }
-            self.requests.push(requests::resume_after(FAULT_DELAY));
+            self.batch.request(requests::resume_after(FAULT_DELAY));
         } else {
             self.record_work();
-            self.requests.push(self.next_turn());
+            let next_turn = self.next_turn();
+            self.batch.request(next_turn);
         }
-        if self.needs_upgrade {
-            let error = AskError::needs_level(REVISED_LEVEL, self.context.level);
-            let requests = vec![SystemRequest::Invalid(error)];
-            return ErasedEffect { requests, ..ErasedEffect::default() };
-        }
-        let Self { history, replay, records, mut requests, cancellations, .. } = self;
+        let Self { history, replay, batch, .. } = self;
         if let Cow::Borrowed(history) = history
             && !has_ended
             && !is_faulty
+            && batch.is_supported()
         {
-            suspended::suspend(replay, history, records.clone());
+            let added = batch.records.iter().filter(|record| !Ownership::is_changed_by(record));
+            suspended::suspend(replay, history, added.cloned().collect());
         }
-        requests.extend(cancellations);
-        let (after, events) = (on_commit(&records), Events::many(records));
-        ErasedEffect { events, requests, after, passivate: is_faulty, ..ErasedEffect::default() }
+        ErasedEffect { passivate: is_faulty && batch.is_supported(), ..batch.into_effect() }
     }
 }

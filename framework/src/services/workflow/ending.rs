@@ -1,0 +1,110 @@
+//! What a run does to its parent, its children, its calls and its updates when it ends.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+
+use super::{
+    batch::Batch,
+    history::{History, Parent},
+    policy::{Cause, Owned},
+    record::{Record, StepError, StepResult},
+    replay::{Code, Replay},
+    requests, suspended,
+};
+use crate::entity::system_state::{
+    Call, SystemRequest,
+    activities::{CallFilter, PROMISE},
+};
+
+/// The reasons for which a run is terminated just before it is removed.
+pub(super) const DELETED: &str = "it was deleted";
+pub(super) const ERASED: &str = "it was erased";
+
+/// The source of a termination.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum By {
+    Operator,
+    /// The parent has ended. It gets no result, so it remembers the child as a part of its tree.
+    Parent,
+    /// The run is about to be deleted or erased, which cancels no call by itself.
+    Removal,
+}
+
+/// Records which steps are in a shield, and the children that were begun below cluster level 9,
+/// before the function's history ends.
+pub(super) fn own_steps(replay: &Replay, batch: &mut Batch<'_>) {
+    let steps = replay.execution().stoppable();
+    for (step, child, is_shielded) in steps {
+        let Some(id) = replay.ledger.work(step) else { continue };
+        let policy = batch.owned(id).map(|it| it.policy).unwrap_or_default();
+        if child.is_some() || batch.owned(id).is_some() {
+            batch.own(id, Owned { child, policy, is_shielded });
+        }
+    }
+}
+
+/// Adds the requests of a run whose function has returned.
+pub(super) fn finish(code: Code, batch: &mut Batch<'_>, parent: Option<Parent>, output: Bytes) {
+    end(code, batch, parent, Ok(output));
+    break_promises(batch);
+    sweep(batch, Some(Cause::End));
+}
+
+fn end(code: Code, batch: &mut Batch<'_>, parent: Option<Parent>, result: StepResult) {
+    let answer = parent.map(|parent| requests::answer(&parent.id, parent.number, result));
+    for request in answer.into_iter().chain(code.retention.map(requests::expire)) {
+        batch.request(request);
+    }
+}
+
+/// Ends the updates that have no reply.
+pub(super) fn break_promises(batch: &mut Batch<'_>) {
+    cancel_calls(batch, |call| call.command == PROMISE);
+}
+
+fn cancel_calls(batch: &mut Batch<'_>, selects: fn(&Call) -> bool) {
+    batch.changes_of_calls.push(SystemRequest::CancelCalls(CallFilter(Arc::new(selects))));
+}
+
+/// Ends a run without its function. If it has ended already, only a tree has anything to stop.
+pub(super) fn terminate(
+    (code, history): (Code, &History),
+    batch: &mut Batch<'_>,
+    (by, reason): (By, &str),
+    is_tree: bool,
+) {
+    if history.is_running() {
+        if batch.is_amended() {
+            own_steps(&suspended::resume(code, batch.context.id(), history), batch);
+        }
+        batch.records.push(Record::Terminated { reason: reason.to_owned() });
+        after_termination((code, history), batch, (by, reason));
+    } else if is_tree && history.end.is_some() {
+        cancel_calls(batch, |_| true);
+    } else {
+        return;
+    }
+    sweep(batch, Some(if is_tree { Cause::Tree } else { Cause::End }));
+}
+
+/// Adds the requests that follow the record of a termination, except for its sweep.
+pub(super) fn after_termination(
+    (code, history): (Code, &History),
+    batch: &mut Batch<'_>,
+    (by, reason): (By, &str),
+) {
+    let parent = history.parent().filter(|_| by != By::Parent);
+    end(code, batch, parent, Err(StepError::ChildTerminated(reason.to_owned())));
+    if by == By::Removal { break_promises(batch) } else { cancel_calls(batch, |_| true) }
+}
+
+/// Continues to stop the work of a run that has ended, or begins that for a new cause.
+pub(super) fn sweep(batch: &mut Batch<'_>, cause: Option<Cause>) {
+    cause.into_iter().for_each(|cause| batch.begin_sweep(cause));
+    batch.sweep(|_| false);
+    batch.request(match batch.is_sweeping() {
+        true => requests::resume_after(Duration::ZERO),
+        false => requests::resume(None),
+    });
+}
