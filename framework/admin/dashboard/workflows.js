@@ -3,7 +3,7 @@
 const RUN_TONES = { running: "accent", finished: "good", terminated: "warn", quarantined: "bad", "not-started": "" };
 const STEP_TONES = { pending: "accent", completed: "good", failed: "bad", discarded: "warn" };
 const ENTRY_TONES = {
-  started: "accent", continued: "accent", signal: "second", finished: "good", cancelled: "warn",
+  started: "accent", continued: "accent", signal: "second", update: "second", slowed: "warn", finished: "good", cancelled: "warn",
   "call-cancelled": "warn", "child-cancelled": "warn", restarted: "warn", terminated: "bad", stalled: "bad",
 };
 
@@ -13,9 +13,10 @@ const runLink = ({ tenant, kind, key }) =>
 const runButtons = ({ entity: { tenant, kind, key }, status }) => [
   status === "quarantined" && ["Restart", "The workflow may repeat what its discarded steps have done."],
   ["running", "quarantined"].includes(status) && ["Terminate", "The workflow will not undo its steps."],
+  ["running", "quarantined", "terminated"].includes(status) && ["Terminate tree", "The workflow and its descendants will not undo their steps."],
 ].filter(Boolean).map(([label, explanation]) =>
   action(label, `${label} ${entityName({ tenant, kind, key })}`, explanation, async (reason) =>
-    (await post(`${entityPath(kind)}/workflow/${label.toLowerCase()}?${search({ tenant, key })}`, { reason })).message));
+    (await post(`${entityPath(kind)}/workflow/${label.toLowerCase().replace(" ", "-")}?${search({ tenant, key })}`, { reason })).message));
 
 function runList(page, { after, ...filter }) {
   const select = (name, label, options) => h("select", {

@@ -8,7 +8,7 @@ use duractor::{
     codec::{JsonForm, JsonSchemas},
     entities::{CommandSet, Metadata},
     tenant::Tenant,
-    workflow::{Cancel, Progress, Run, Signal, Start, Workflow},
+    workflow::{Cancel, Progress, Run, Signal, Start, Update, Workflow},
 };
 use futures_util::{FutureExt, future::BoxFuture};
 use serde_json::{Value, json};
@@ -107,10 +107,7 @@ impl Gateway {
 
     /// Exposes a command as `POST /{kind}/{key}/{name}`. The response is its reply.
     pub fn command<E: Handle<C>, C: Command>(mut self) -> Self {
-        let endpoint = match E::Commands::contains(TypeId::of::<C>()) {
-            true => command::<E, C>(&mut self.schemas).ok_or(NO_SHAPE),
-            false => Err("it is not in the entity's `Commands`"),
-        };
+        let endpoint = command::<E, C>(&mut self.schemas);
         self.expose::<E>(Operation::Command(C::NAME), endpoint)
     }
 
@@ -152,6 +149,17 @@ impl Gateway {
         Run<W>: Handle<Signal<S>>,
     {
         self.command::<Run<W>, Signal<S>>()
+    }
+
+    /// Exposes one of a workflow's signals as an [`Update`], at `POST /{kind}/{key}/{name}`. The
+    /// response is the function's reply, as `{"Ok": ..}`, or `{"Err": ..}` if it gave none.
+    ///
+    /// A request waits for at most [`Limits::timeout`]. To wait longer, repeat it with the same
+    /// `Idempotency-Key`.
+    pub fn update<W: Workflow, S: Command>(mut self) -> Self {
+        let endpoint = command::<Run<W>, Update<S>>(&mut self.schemas);
+        let operation = Operation::Command(S::NAME);
+        self.expose::<Run<W>>(operation, endpoint.map(|it| Endpoint { operation, ..it }))
     }
 
     /// Lets callers name a tenant in the header `X-Tenant`, which is otherwise rejected. The hook
@@ -249,10 +257,13 @@ impl Gateway {
     }
 }
 
-fn command<E: Handle<C>, C: Command>(schemas: &mut JsonSchemas) -> Option<Endpoint> {
-    let form = Arc::new(JsonForm::of_command::<C>()?);
-    let reply = Arc::new(JsonForm::of_value::<C::Reply>()?);
-    Some(Endpoint {
+fn command<E: Handle<C>, C: Command>(schemas: &mut JsonSchemas) -> Result<Endpoint, &'static str> {
+    if !E::Commands::contains(TypeId::of::<C>()) {
+        return Err("it is not in the entity's `Commands`");
+    }
+    let form = Arc::new(JsonForm::of_command::<C>().ok_or(NO_SHAPE)?);
+    let reply = Arc::new(JsonForm::of_value::<C::Reply>().ok_or(NO_SHAPE)?);
+    Ok(Endpoint {
         kind: E::KIND,
         operation: Operation::Command(C::NAME),
         input: Some((TypeId::of::<C>(), form.clone())),

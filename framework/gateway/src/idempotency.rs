@@ -41,3 +41,17 @@ fn canonical(json: &RawValue, depth: usize) -> serde_json::Result<String> {
         _ => Ok(text.to_owned()),
     }
 }
+
+/// Returns the contents of a key that is written as a quoted string, as in RFC 8941.
+pub(crate) fn unquote(key: &str) -> Option<String> {
+    let mut quoted = key.strip_prefix('"')?.strip_suffix('"')?.chars();
+    let mut contents = String::new();
+    while let Some(next) = quoted.next() {
+        contents.push(match next {
+            '\\' => quoted.next().filter(|escaped| matches!(escaped, '\\' | '"'))?,
+            '"' => return None,
+            _ => next,
+        });
+    }
+    Some(contents)
+}

@@ -9,6 +9,9 @@ use crate::{
     problem::{self, Problem},
 };
 
+/// A quoted key, or a bare one. HTTP removes spaces from both ends of a header.
+const KEY_PATTERN: &str = r#"^("([ !#-\[\]-~]|\\["\\]){1,128}"|[!#-~]([ -~]{0,126}[!-~])?)$"#;
+
 /// Returns the document for these endpoints. `schemas` has the types of their outputs.
 pub(crate) fn document(
     info: Value,
@@ -106,9 +109,11 @@ fn parameters(endpoint: &Endpoint, has_tenants: bool) -> Vec<Value> {
         ]),
         Operation::Status | Operation::Progress => {}
         Operation::Command(_) => {
-            let description =
-                "The same request with this key gets the original reply, and another 422.";
-            all.push(parameter("header", "Idempotency-Key", text(128), description));
+            let description = "The same request with this key gets the original reply, and another \
+                               422. A key has 1 to 128 printable ASCII characters, and may be \
+                               written as a quoted string.";
+            let key = json!({ "type": "string", "pattern": KEY_PATTERN });
+            all.push(parameter("header", "Idempotency-Key", key, description));
         }
     }
     all

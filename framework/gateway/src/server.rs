@@ -19,6 +19,7 @@ use tokio::time::timeout;
 use crate::{
     access::{Access, Denied, Input, Operation},
     endpoint::{Call, Context, Endpoint, single_header, wait_ms},
+    idempotency::unquote,
     problem::{Code, Problem},
     stream,
 };
@@ -145,7 +146,8 @@ fn wrong_method(allowed: &str) -> Response {
 }
 
 fn request_id(headers: &HeaderMap) -> Result<Option<RequestId>, Problem> {
-    let id = single_header(headers, "Idempotency-Key")?.map(RequestId::new).transpose();
+    let key = single_header(headers, "Idempotency-Key")?;
+    let id = key.map(|key| RequestId::new(unquote(key).as_deref().unwrap_or(key))).transpose();
     id.map_err(|error| Problem::new(Code::BadRequest, format!("Idempotency-Key: {error}")))
 }
 

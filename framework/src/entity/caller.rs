@@ -3,6 +3,7 @@
 use std::{error::Error, fmt, future::IntoFuture};
 
 use futures_util::{FutureExt, future::Map};
+use serde::{Deserialize, Serialize};
 
 use crate::{
     codec::command::Command,
@@ -11,13 +12,16 @@ use crate::{
 
 /// The failure of a command whose reply is a `Result` with the error `X`.
 ///
+/// `F` is the reason why there can be no reply. In a workflow it is a
+/// [`StepError`](crate::workflow::StepError), and the whole error can be the workflow's output.
+///
 /// It implements `Error`, so `?` converts it into a `Box<dyn Error>` or an `anyhow::Error`.
-#[derive(Debug, Clone)]
-pub enum CommandError<X> {
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CommandError<X, F = AskError> {
     /// The entity replied with its own error.
     Rejected(X),
     /// There is no reply. See [`AskError::commit_status`] for whether the command took effect.
-    Failed(AskError),
+    Failed(F),
 }
 
 impl<X> CommandError<X> {
@@ -25,7 +29,9 @@ impl<X> CommandError<X> {
     pub fn is_transient(&self) -> bool {
         matches!(self, Self::Failed(error) if error.is_transient())
     }
+}
 
+impl<X, F> CommandError<X, F> {
     /// Returns the entity's own error, if it replied with one.
     pub fn rejected(self) -> Option<X> {
         match self {
@@ -35,13 +41,13 @@ impl<X> CommandError<X> {
     }
 }
 
-impl<X> From<AskError> for CommandError<X> {
-    fn from(error: AskError) -> Self {
+impl<X, F> From<F> for CommandError<X, F> {
+    fn from(error: F) -> Self {
         Self::Failed(error)
     }
 }
 
-impl<X: fmt::Display> fmt::Display for CommandError<X> {
+impl<X: fmt::Display, F: fmt::Display> fmt::Display for CommandError<X, F> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Rejected(error) => error.fmt(f),
@@ -50,7 +56,7 @@ impl<X: fmt::Display> fmt::Display for CommandError<X> {
     }
 }
 
-impl<X: fmt::Display + fmt::Debug> Error for CommandError<X> {}
+impl<X: fmt::Display + fmt::Debug, F: Error> Error for CommandError<X, F> {}
 
 /// A command whose reply is a `Result`, and that has not been sent yet. Awaiting it yields the
 /// successful reply or a [`CommandError`].
@@ -71,8 +77,8 @@ impl<A> TryAsk<A> {
     }
 }
 
-impl<A: IntoFuture<Output = Result<Result<T, X>, AskError>>, T, X> IntoFuture for TryAsk<A> {
-    type Output = Result<T, CommandError<X>>;
+impl<A: IntoFuture<Output = Result<Result<T, X>, F>>, T, X, F> IntoFuture for TryAsk<A> {
+    type Output = Result<T, CommandError<X, F>>;
     type IntoFuture = Map<A::IntoFuture, fn(A::Output) -> Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
@@ -80,13 +86,15 @@ impl<A: IntoFuture<Output = Result<Result<T, X>, AskError>>, T, X> IntoFuture fo
     }
 }
 
-/// A reference to an entity on a node, a client or a simulated cluster. It has a method for each
-/// command that the attribute [`entity`](macro@crate::entity) defines.
+/// A reference to an entity on a node, a client, a workflow or a simulated cluster. It has a method
+/// for each command that the attribute [`entity`](macro@crate::entity) defines.
 pub trait Recipient {
     /// The kind of the entity.
     type Entity: EventSourced;
+    /// The reason why a command has no reply.
+    type Error;
     /// The value to await for the reply to a command.
-    type Ask<C: Command>: IntoFuture<Output = Result<C::Reply, AskError>>
+    type Ask<C: Command>: IntoFuture<Output = Result<C::Reply, Self::Error>>
     where
         Self::Entity: Handle<C>;
 

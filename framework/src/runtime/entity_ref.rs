@@ -489,6 +489,7 @@ macro_rules! recipient {
     ($reference:ident, $ask:ident) => {
         impl<E: EventSourced> Recipient for $reference<E> {
             type Entity = E;
+            type Error = AskError;
             type Ask<C: Command>
                 = $ask<E, C>
             where

@@ -2,7 +2,11 @@
 
 use duractor::{
     EntityId,
-    activity::{ActivityError, ActivityFailure, ActivitySettings, Attempt, Finished, Interruption},
+    activity::{
+        ActivityError, ActivityFailure, ActivitySettings, Attempt, CallOptions, Finished,
+        Interruption,
+    },
+    cluster::DrainMode,
     inspect::{CallChange, CallInfo, Cursor},
 };
 
@@ -19,6 +23,8 @@ enum Plan {
     Beat(u32),
     /// Runs until it is interrupted.
     Cooperate,
+    /// Counts this many seconds from its checkpoint, and replies with where it has begun.
+    Count(u32),
 }
 
 type Outcome = Result<u32, ActivityFailure>;
@@ -26,6 +32,7 @@ type Outcome = Result<u32, ActivityFailure>;
 commands! {
     struct Charge(Plan) -> u32;
     struct Pay(Plan) -> ();
+    struct PayWith(Plan, CallOptions) -> ();
     struct Email -> ();
     struct Notify -> ();
     struct Cancel(Plan) -> ();
@@ -44,7 +51,8 @@ impl EventSourced for Order {
     const KIND: &'static str = "order";
     type State = Vec<Outcome>;
     type Event = Ended;
-    type Commands = (Pay, Notify, Cancel, Close, Outcomes, Finished<Charge>, Finished<Email>);
+    type Commands =
+        (Pay, PayWith, Notify, Cancel, Close, Outcomes, Finished<Charge>, Finished<Email>);
 
     fn settings(&self) -> EntitySettings {
         EntitySettings::default().snapshot_every(3).idle_timeout(secs(2)).active_limit(1_700)
@@ -56,6 +64,7 @@ impl EventSourced for Order {
 }
 
 handler!(Order, Pay, |_, Pay(plan), _| Effect::reply(()).call(Charge(plan)));
+handler!(Order, PayWith, |_, it, _| Effect::reply(()).call_with(Charge(it.0), it.1));
 handler!(Order, Notify, |_, _, _| Effect::reply(()).call(Email));
 handler!(Order, Close, |_, Close(plan), _| Effect::reply(()).call(Charge(plan)).delete());
 handler!(Order, Outcomes, |outcomes, _, _| Effect::reply(outcomes.clone()));
@@ -93,6 +102,17 @@ impl Attempts {
                 tokio::time::sleep(secs(3)).await;
             }
             Plan::Cooperate => Err(attempt.interrupted().await)?,
+            Plan::Count(seconds) => {
+                let first = attempt.checkpoint().unwrap_or(0);
+                for second in first..seconds {
+                    if let Ok(reason) = tokio::time::timeout(secs(1), attempt.interrupted()).await {
+                        return Err(reason.into());
+                    }
+                    attempt.heartbeat_with(&(second + 1))?;
+                }
+                assert!(attempt.heartbeat_with(&"x".repeat(70_000)).is_err());
+                return Ok(first);
+            }
         }
         Ok(attempt.number())
     }
@@ -330,6 +350,71 @@ fn shutdown_waits_a_bounded_time_and_uses_up_no_attempt() {
         assert_eq!(attempts.interruptions(), [Some(Interruption::ShuttingDown), None]);
         assert_eq!((calls(&kit)[0].failures, attempts.counts()), (0, (2, 1)));
     }
+}
+
+#[test]
+fn attempt_continues_from_its_checkpoint_after_a_timeout_a_shutdown_and_a_crash() {
+    let (mut kit, _) = kit(Order::default(), ActivitySettings::default().timeout(millis(8_500)));
+    kit.run(Pay(Plan::Count(10)));
+    kit.advance(secs(20));
+    for is_crash in [false, true] {
+        kit.run(Pay(Plan::Count(9)));
+        kit.advance(millis(7_500));
+        if is_crash {
+            kit.crash();
+        } else {
+            shut_down(&kit);
+            kit.restart();
+        }
+        kit.advance(secs(20));
+    }
+    assert!(matches!(kit.state()[..], [Ok(8), Ok(7), Ok(4 | 5)]), "{:?}", kit.state());
+}
+
+#[test]
+fn options_of_a_call_override_the_settings_also_after_a_snapshot() {
+    let (mut kit, attempts) = kit(Order::default(), ActivitySettings::default().max_attempts(1));
+    let options = CallOptions::default().timeout(secs(1)).backoff(secs(20), secs(20));
+    kit.run(PayWith(Plan::TakeMs(2_000), options.max_attempts(3)));
+    kit.run(PayWith(Plan::Beat(0), CallOptions::default().heartbeat_timeout(secs(2))));
+    kit.run(Pay(Plan::TakeMs(2_500)));
+    kit.advance(secs(9));
+    kit.crash();
+    assert_eq!(attempts.counts(), (3, 3));
+    kit.advance(secs(60));
+    let failed = |text: &str| Err(ActivityFailure::Exhausted(format!("the attempt {text}")));
+    let expected = [failed("sent no heartbeat for 2s"), Ok(1), failed("timed out after 1s")];
+    assert_eq!((kit.state(), attempts.counts()), (expected.into(), (5, 3)));
+}
+
+#[test]
+fn drain_interrupts_attempts_and_waits_for_them() {
+    let attempts = Attempts::default();
+    let seen = attempts.clone();
+    let app = move |node: NodeBuilder, _: &World| {
+        let (seen, once) = (seen.clone(), ActivitySettings::default().max_attempts(1));
+        node.register(Order::default())
+            .activity(once, move |charge, attempt| seen.clone().charge(charge, attempt))
+            .activity(once, |_: Email, _| async { Ok(()) })
+    };
+    passes(Sim::new(app).nodes(3).shards(1), 1, async |world: World| {
+        for plan in [Plan::Count(10), Plan::TakeMs(3_300)] {
+            world.ask::<Order, _>("1", Pay(plan)).await.unwrap();
+        }
+        world.advance(millis(2_500)).await;
+        let leads = |node: &u32| world.node(*node).unwrap().leader().is_leader();
+        let leader = (1..=3).find(leads).unwrap();
+        world
+            .cluster(leader)
+            .unwrap()
+            .drain(NodeId(leader), DrainMode::Leaderships, "a test")
+            .await
+            .unwrap();
+        world.advance(secs(15)).await;
+        assert_eq!(world.ask::<Order, _>("1", Outcomes).await.unwrap(), [Ok(1), Ok(2)]);
+    });
+    let moving = Some(Interruption::Moving);
+    assert_eq!(attempts.interruptions(), [moving, moving, Some(Interruption::Ended)]);
 }
 
 #[test]

@@ -308,6 +308,12 @@ release!(
     (reply = Receipt, version = 2, reply_version = 2, reply_upcast(1 = OldReceipt)),
     (reply = Receipt, version = 2, reply_version = 2, reply_upcast(1 = OldReceipt))
 );
+release!(
+    without_upcast,
+    (reply = Receipt, version = 2, reply_version = 2, oldest = 2),
+    (reply = Receipt, version = 2, reply_version = 2, reply_upcast(1 = OldReceipt)),
+    (reply = Receipt, version = 2, reply_version = 2, reply_upcast(1 = OldReceipt))
+);
 release!(unversioned, (reply = Receipt), (reply = OldReceipt), (reply = OldReceipt));
 release!(unversioned_output, (reply = OldReceipt), (reply = OldReceipt), (reply = Receipt));
 release!(
@@ -409,6 +415,20 @@ async fn node_refuses_a_release_that_cannot_read_the_replies_of_a_run() {
 }
 
 #[tokio::test]
+async fn node_refuses_a_release_that_removes_an_upcast_until_no_run_needs_it() {
+    let storage = Storage::with_run(false).await;
+    storage.start(upcasting::app).await.unwrap().shutdown().await;
+    let parts = ["Charge", "workflows store version 1", "add `reply_upcast(1 = Old)`"];
+    assert_mentions(&storage.refusal(without_upcast::app).await, &parts);
+    let node = storage.start(upcasting::app).await.unwrap();
+    let run = node.entity::<Run<upcasting::Invoice>>("17").unwrap();
+    run.signal(Go(false)).await.unwrap();
+    run.result().await.unwrap();
+    node.shutdown().await;
+    storage.start(without_upcast::app).await.unwrap().shutdown().await;
+}
+
+#[tokio::test]
 async fn finished_runs_need_only_their_output() {
     let storage = Storage::with_run(true).await;
     assert_mentions(&storage.refusal(raised_output::app).await, &["workflows store version 1"]);
@@ -457,6 +477,8 @@ fn schema_file_refuses_a_raised_reply_version_without_an_upcast() {
     assert_mentions(&output.to_string(), &["status", "reply_upcast(1 = Old)"]);
     assert_mentions(&wrong.to_string(), &["the recorded shape"]);
     with::<upcasting::Invoice>(&other).check().unwrap();
+    let removed = refusal(with::<without_upcast::Invoice>(&other));
+    assert_mentions(&removed.to_string(), &["Charge", "reply_upcast(1 = Old)"]);
     with::<raised_charge::Invoice>(&path).accept_shape(charge.fingerprint()).check().unwrap();
     with::<raised_charge::Invoice>(&path).check().unwrap();
 }

@@ -142,6 +142,7 @@ impl<E: EventSourced> SimEntity<E> {
 
 impl<E: EventSourced> Recipient for SimEntity<E> {
     type Entity = E;
+    type Error = AskError;
     type Ask<C: Command>
         = BoxFuture<'static, Result<C::Reply, AskError>>
     where

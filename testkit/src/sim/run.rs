@@ -39,8 +39,8 @@ pub struct Outcome {
     pub violation: Option<String>,
     /// Number of commands whose replies were checked against a journal.
     pub checked: u64,
-    /// Entities whose replies were not checked because their first events were deleted. Entities
-    /// with durable state are checked from the oldest retained state.
+    /// Entities whose replies were not checked because they were erased, or their first events were
+    /// deleted. Entities with durable state are checked from the oldest retained state.
     pub not_checked: BTreeSet<String>,
     /// Number of injected faults of each kind.
     pub faults: BTreeMap<&'static str, u64>,

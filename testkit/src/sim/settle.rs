@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, future::Future, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use duractor::{AskError, Node, inspect::StateInfo};
-use duractor_journal::{EntityId, EventRecord, NodeId, Seq, ShardId, Term};
+use duractor_journal::{EntityId, EventRecord, Head, NodeId, Seq, ShardId, Term};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
@@ -148,6 +148,10 @@ async fn one(inner: &Arc<Inner>, subject: &dyn Subject) -> Result<u64, String> {
     if upgraded_at.is_some() && inner.process(NodeId(1)).is_some_and(is_replaced) {
         return recovers(inner, subject.id()).await.map(|()| 0);
     }
+    if is_erased(inner, subject.id()).await {
+        inner.notes.not_checked.lock().insert(subject.id().to_string());
+        return Ok(0);
+    }
     let ((last, state), journals) = settled(inner, subject).await?;
     let mut all = journals.iter();
     let Some((first, journal)) = all.next() else {
@@ -175,6 +179,16 @@ async fn one(inner: &Arc<Inner>, subject: &dyn Subject) -> Result<u64, String> {
         return Err(format!("V: node {first} is not up"));
     };
     subject.check(&node, journal, &state, upgraded_at.unwrap_or_default())
+}
+
+/// Returns whether a replica knows that the entity is erased, and so has nothing left to check.
+async fn is_erased(inner: &Arc<Inner>, id: &EntityId) -> bool {
+    for node in inner.machines().nodes.keys().filter_map(|node| inner.process(*node)) {
+        if matches!(node.1.journal().head(id).await, Ok(Head::ERASED)) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Checks that an entity can be recovered after an upgrade has replaced its Rust type.

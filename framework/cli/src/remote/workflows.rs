@@ -48,6 +48,9 @@ pub(crate) enum WorkflowsCommand {
     Terminate {
         #[command(flatten)]
         entity: Entity,
+        /// Also terminate all its descendants, even if it has ended itself
+        #[arg(long)]
+        tree: bool,
         #[command(flatten)]
         flags: Confirmed,
     },
@@ -83,7 +86,11 @@ impl Remote<'_> {
                 let warning = "The workflow may repeat what its discarded steps have done.";
                 ("restart", entity, flags, warning)
             }
-            WorkflowsCommand::Terminate { entity, flags } => {
+            WorkflowsCommand::Terminate { entity, tree: true, flags } => {
+                let warning = "The workflow and its descendants will not undo their steps.";
+                ("terminate-tree", entity, flags, warning)
+            }
+            WorkflowsCommand::Terminate { entity, tree: false, flags } => {
                 ("terminate", entity, flags, "The workflow will not undo its steps.")
             }
         };

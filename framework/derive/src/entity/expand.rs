@@ -82,6 +82,7 @@ impl Method {
         }
         Some(quote! {
             #(#docs)*
+            #[track_caller]
             #[must_use = "the command is not sent until this is awaited"]
             fn #function(&self, #(#names: #types),*) -> #ask
             where

@@ -78,6 +78,47 @@ async fn workflow_is_started_signalled_cancelled_and_awaited() {
     assert_eq!(internal.rejection(), (404, "not-found"));
 }
 
+#[derive(Command)]
+#[command(reply = ())]
+struct Tally;
+
+#[derive(Command)]
+#[command(reply = u64)]
+struct Add {
+    by: u64,
+}
+
+impl Workflow for Tally {
+    const KIND: &'static str = "tally";
+    type Activities = ();
+    type Signals = (Add,);
+
+    async fn run(self, flow: Flow) {
+        let mut total = 0;
+        while let Ok((Add { by }, responder)) = flow.update().await {
+            total += by;
+            responder.reply(total);
+        }
+    }
+}
+
+#[tokio::test]
+async fn update_is_answered_once_for_a_bare_or_quoted_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::builder(dir.path()).workflow::<Tally>().start().await.unwrap();
+    let gateway = Gateway::new(node, authorize).workflow::<Tally>().update::<Tally, Add>();
+    let api = Api::serve(gateway).await;
+    assert_eq!(api.post("/tally/1/start", &[], "{}").await.json, true);
+    let add =
+        async |key| api.post("/tally/1/Add", &[("idempotency-key", key)], r#"{"by":2}"#).await;
+    for (key, total) in [(r#"a"b"#, 2), (r#""a\"b""#, 2), (r#""c""#, 4), ("c", 4), (r#""c"#, 6)] {
+        assert_eq!(add(key).await.json, json!({ "Ok": total }), "{key}");
+    }
+    assert_eq!(add(r#""""#).await.rejection(), (400, "bad-request"));
+    api.request("POST", "/tally/1/cancel", &[], "".into()).await;
+    assert_eq!(add("d").await.json, json!({ "Err": "Ended" }));
+}
+
 #[tokio::test]
 async fn start_can_wait_for_the_output() {
     let (api, _dir) = reviews(Limits::default()).await;

@@ -74,7 +74,18 @@ fn event_encodings_are_stable() {
     let changed = Reserved::CallChanged { number: 7, revision: 8, stop };
     let sender = Sender::Request(crate::RequestId::new("r").unwrap());
     let awaited = Reserved::CallAwaited { number: 7, waiter: waiter(sender) };
+    let second = std::time::Duration::from_secs(1);
+    let options = CallOptions::default().timeout(second).backoff(second, 2 * second);
+    let configured = Reserved::CallConfigured { number: 7, options: options.max_attempts(3) };
+    let checkpointed = Reserved::CallCheckpointed { number: 7, value: "1".into() };
+    let all = Reserved::CallsCancelled { numbers: vec![5, 7], after: 8 };
+    let stop = Some(Stop::Answered("r".into()));
+    let answered = Reserved::CallChanged { number: 7, revision: 8, stop };
     golden::<Reserved>(&[
+        (&[configured], "duractor.call-configured", 1, "070101000001010002000103"),
+        (&[checkpointed], "duractor.call-checkpointed", 1, "070131"),
+        (&[all], "duractor.calls-cancelled", 1, "08020507"),
+        (&[answered], "duractor.call-changed", 1, "070801020172"),
         (&[called], "duractor.call", 1, "01430201700101010101010101010101010101010107"),
         (&[Reserved::CallFailed { number: 7, attempt }], "duractor.call-failed", 1, "080165ac0207"),
         (&[changed], "duractor.call-changed", 1, "070801010172"),
@@ -120,7 +131,9 @@ fn section_encodings_are_stable() {
     traced.inherit(&self::prepared(), &entries("p"));
     traced.set_shared_metadata(entries("s"));
     let metadata = "010701016b0164010801016b016301016b017001016b0173";
+    let details = vec![(7, Details { checkpoint: Some("1".into()), ..Details::default() })];
     golden::<Section>(&[
+        (&[Section::CallDetails { details }], "call-details", 1, "010700000000010131"),
         (&[traced.metadata_section().unwrap()], "metadata", 1, metadata),
         (&[Section::Waiters { waiters }], "waiters", 1, "01070157010101016b01310801016401016b0176"),
         (&[activities.section()], "activities", 1, calls),

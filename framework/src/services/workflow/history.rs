@@ -120,7 +120,8 @@ impl History {
     /// Clears the history, except for what a continuation carries over.
     fn begin_again(&mut self, seed: CallKey, consumed: &[(String, u32)]) {
         let Self { records, backlog, unsaved, .. } = self.clear();
-        let unsaved = unsaved + records.len();
+        let since_start = records.iter().rev().position(|it| matches!(it, Record::Started { .. }));
+        let unsaved = unsaved + 1 + since_start.unwrap_or(0);
         self.records.push(Record::Revised { seed: Some(seed) });
         self.records
             .extend(records.iter().rfind(|it| matches!(it, Record::Watched { .. })).cloned());

@@ -4,11 +4,12 @@
 //! [`Flow`]. Each run is an entity, [`Run`], whose events record those steps and their results. When
 //! the entity recovers, it replays the function from that history.
 //!
-//! Send [`Start`], [`Signal`], [`Update`], [`Cancel`] and [`Status`] to a run as to any other entity, and wait
-//! for it with [`EntityRef::result`](crate::EntityRef::result).
+//! Send [`Start`], [`Signal`], [`Update`], [`Cancel`] and [`Status`] to a run as to any other
+//! entity, or with the methods of [`RunCommands`]. Wait for it with [`EntityRef::result`](crate::EntityRef::result).
 
 mod backlog;
 mod batch;
+mod callers;
 mod command_set;
 mod commands;
 mod committed;
@@ -44,13 +45,8 @@ mod update;
 mod waiters;
 mod waits;
 
-pub(crate) use self::{
-    commands::ReadProgress,
-    operator::WorkflowService,
-    result::{progress, result},
-    suspended::always_replay,
-};
 pub use self::{
+    callers::{FlowRef, RunCommands},
     commands::{Cancel, Signal, Start, Status, WorkflowStatus},
     definition::{CommandList, Progress, Workflow},
     entry::{Entry, EntryKind, StepOutcome},
@@ -64,4 +60,10 @@ pub use self::{
     step::Step,
     timeline::Timeline,
     update::{Responder, Update, UpdateError},
+};
+pub(crate) use self::{
+    commands::ReadProgress,
+    operator::WorkflowService,
+    result::{progress, result},
+    suspended::always_replay,
 };

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     codec::{CodecError, command::decode_reply},
-    entity::error::AskError,
+    entity::{caller::CommandError, error::AskError},
     runtime::entity_ref::EntityRef,
     services::{
         query::{change::Action, entity::PastState, error::QueryError},
@@ -61,6 +61,18 @@ impl<W: Workflow> EntityRef<Run<W>> {
             return output::<W>(end);
         }
         result::<W, _>(Arc::new(self.clone()), || self.ask(Status::default()).into_future()).await
+    }
+}
+
+impl<W: Workflow<Reply = Result<T, X>>, T, X> EntityRef<Run<W>> {
+    /// Waits like [`result`](Self::result), and merges the workflow's own error with
+    /// [`WorkflowError`], so that one `?` handles both.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`CommandError::Rejected`] if the function has returned an error.
+    pub async fn try_result(&self) -> Result<T, CommandError<X, WorkflowError>> {
+        self.result().await?.map_err(CommandError::Rejected)
     }
 }
 

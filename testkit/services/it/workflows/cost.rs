@@ -103,3 +103,27 @@ fn only_the_result_of_a_long_run_needs_a_watch() {
         }
     });
 }
+
+#[test]
+fn continuation_costs_the_same_however_many_signals_wait() {
+    deploy(async |flow, left| {
+        if left == 0 {
+            return Ok(vec![]);
+        }
+        flow.signal::<Note>().await?;
+        flow.continue_as_new(Job(left - 1)).await
+    });
+    let [few, many] = [100, 1_000].map(|signals| {
+        on_host(async |host| {
+            for _ in 0..signals / 100 {
+                let signals = (0..100).map(|_| host.run("1").signal(Note(1)).into_future());
+                try_join_all(signals).await.unwrap();
+            }
+            take_visits();
+            host.send(Start(Job(100))).await;
+            host.output().await.unwrap();
+            take_visits() / 100
+        })
+    });
+    assert!(few > 0 && 2 * many <= 3 * few, "{few}, {many}");
+}

@@ -7,7 +7,10 @@ mod processes;
 mod property;
 mod replays;
 mod steps;
+mod stopping;
 mod stored;
+mod trees;
+mod updates;
 
 use std::{cell::RefCell, collections::HashSet, rc::Rc};
 
@@ -128,7 +131,9 @@ impl Calls {
 
 fn app(node: NodeBuilder, calls: &Calls) -> NodeBuilder {
     let (works, charges, settings) = (calls.clone(), calls.clone(), ActivitySettings::default());
-    node.workflow::<Job>()
+    updates::register(node)
+        .workflow::<Job>()
+        .workflow::<replays::Racer>()
         .register(Till)
         .activity(settings, move |it, attempt| works.clone().work(it, attempt))
         .activity(settings, move |it, attempt| charges.clone().charge(it, attempt))

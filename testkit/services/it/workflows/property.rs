@@ -3,8 +3,8 @@
 //!
 //! The test causes one event per second: it ends a call, or sends a signal or the cancellation.
 //! Sleeps end at fixed tenths of a second, so that they race neither with those events nor with an
-//! ask, whose duration varies. `SIM_SEED` replays one seed, and `SIM_SEED_OFFSET` sets the first
-//! seed of the long run.
+//! ask, whose duration varies. `SIM_SEED` replays one seed, and `SIM_SEED_OFFSET` and `SIM_SEEDS`
+//! set the first seed and the length of the long runs.
 
 use std::{env, ops::Range};
 
@@ -316,7 +316,7 @@ fn number(variable: &str) -> Option<u64> {
     env::var(variable).ok().map(|it| it.parse().unwrap())
 }
 
-fn check_all(seeds: Range<u64>) {
+pub(super) fn check_all(seeds: Range<u64>, check: fn(u64) -> Result<(), String>) {
     for seed in number("SIM_SEED").map_or(seeds, |seed| seed..seed + 1) {
         check(seed).unwrap_or_else(|error| panic!("{error}\nreplay: SIM_SEED={seed}"));
     }
@@ -324,7 +324,7 @@ fn check_all(seeds: Range<u64>) {
 
 #[test]
 fn replayed_run_equals_one_that_never_was() {
-    check_all(0..2);
+    check_all(0..2, check);
 }
 
 mod slow {
@@ -332,17 +332,33 @@ mod slow {
 
     use super::*;
 
+    fn many_seeds() -> Range<u64> {
+        let first = number("SIM_SEED_OFFSET").unwrap_or(0);
+        first..first + number("SIM_SEEDS").unwrap_or(200)
+    }
+
     #[test]
     #[ignore = "slow; .ci/full runs it"]
     fn many_replayed_runs_equal_those_that_never_were() {
-        let first = number("SIM_SEED_OFFSET").unwrap_or(0);
-        check_all(first..first + 200);
+        check_all(many_seeds(), check);
+    }
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
+    fn many_stopped_trees_run_nothing() {
+        check_all(many_seeds(), trees::check);
     }
 
     #[test]
     #[ignore = "slow; .ci/full runs it"]
     fn planted_bugs_are_found() {
-        for bug in [Defect::RandomBranch, Defect::SignalsNotCarried] {
+        for (bug, check) in [
+            (Defect::RandomBranch, check as fn(_) -> _),
+            (Defect::SignalsNotCarried, check),
+            (Defect::KeysReseeded, trees::check),
+            (Defect::QueueUnmarked, trees::check),
+            (Defect::OwnedWorkForgotten, trees::check),
+        ] {
             plant_defect(Some(bug));
             let seed = (0..200).find(|seed| check(*seed).is_err());
             plant_defect(None);

@@ -73,16 +73,17 @@ fn equal_steps_keep_their_results_when_one_moves_to_the_line_of_the_other() {
 }
 
 /// Cause: `patched` was true wherever no recorded step followed. Consequence: a run that owed 30 was
-/// charged 60. Fix: it is true only at an event that no code has handled before.
+/// charged 60. Fix: it is true only at an event that no code has handled before, and only if the run
+/// has not had another answer for that name.
 #[test]
-fn patch_applies_only_from_the_next_event_on() {
+fn patch_applies_only_from_the_next_event_on_and_has_one_answer() {
     let release = |is_patched: bool| {
         deploy(async move |flow, _| {
-            let price = || if is_patched && flow.patched("price") { 60 } else { 30 };
-            let mut owed = vec![price()];
-            for _ in 0..4 {
+            let price = |patch| if is_patched && flow.patched(patch) { 60 } else { 30 };
+            let mut owed = vec![price("first")];
+            for patch in ["second", "third", "first", "third"] {
                 flow.signal::<Note>().await?;
-                owed.push(price());
+                owed.push(price(patch));
             }
             Ok(owed)
         });
@@ -96,7 +97,7 @@ fn patch_applies_only_from_the_next_event_on() {
             host.crash().await;
             host.send(Signal(Note(0))).await;
         }
-        assert_eq!(host.output().await, Ok(vec![30, 30, 60, 60, 60]));
+        assert_eq!(host.output().await, Ok(vec![30, 30, 60, 30, 60]));
     });
 }
 
@@ -108,7 +109,7 @@ fn patch_applies_to_the_event_at_which_the_old_code_failed() {
         host.send(Signal(Note(0))).await;
         assert_mentions(&host.quarantine().await, &["divide by zero"]);
         deploy(async |flow, _| {
-            let before = flow.patched("fix");
+            let before = flow.patched("early");
             flow.signal::<Note>().await?;
             let after = flow.patched("fix");
             flow.signal::<Memo>().await?;
@@ -172,7 +173,7 @@ fn more_deadlines_than_fit_in_a_turn_precede_a_late_signal() {
     deploy(async |flow, _| {
         let wait = async |_| {
             let note = flow.signal_within::<Note>(secs(2)).await;
-            // Together, these are more steps than may begin at once.
+            // Together, these are more steps than fit in a batch.
             assert!((0..5).all(|_| flow.patched("step")));
             note.ok().map(|note| note.0)
         };
@@ -181,10 +182,81 @@ fn more_deadlines_than_fit_in_a_turn_precede_a_late_signal() {
     on_host(async |host| {
         host.send(Start(Job(0))).await;
         host.sim.advance_wall_clock(secs(6));
-        let late = host.run("1").ask(Signal(Note(7))).await;
-        assert!(matches!(late, Err(AskError::Busy { .. })), "{late:?}");
+        assert!(!host.run("1").ask(Signal(Note(7))).await.unwrap());
         assert_eq!(host.output().await, Ok(vec![]));
     });
+}
+
+#[test]
+fn loop_takes_more_waiting_signals_than_a_batch_has_steps() {
+    deploy(async |flow, _| {
+        let mut sum = 0;
+        while let Ok(Note(note)) = flow.signal_within(secs(5)).await {
+            sum += note * u64::from(flow.patched("each"));
+        }
+        Ok(vec![flow.call(Work(sum)).await?])
+    });
+    in_both_modes(async |mut host| {
+        for _ in 0..14 {
+            let signals = (0..100).map(|_| host.run("1").signal(Note(1)).into_future());
+            try_join_all(signals).await.unwrap();
+        }
+        host.run("1").start(Job(0)).await.unwrap();
+        host.crash().await;
+        assert_eq!((host.output().await, host.calls.inputs()), (Ok(vec![1_400]), vec![1_400]));
+    });
+}
+
+/// Waits for a step or a signal on one line, whichever branch calls it.
+async fn shared_helper(flow: &Flow, round: u64) -> Result<(), StepError> {
+    match round % 3 {
+        0 => flow.call(Work(10)).await.map(drop),
+        1 => flow.sleep(secs(1)).await,
+        _ => flow.signal::<Note>().await.map(drop),
+    }
+}
+
+commands! {
+    /// Races two equal steps in each round, in boxed futures if it is true.
+    pub(super) struct Racer(bool) -> Output;
+}
+
+impl Workflow for Racer {
+    const KIND: &'static str = "racer";
+    type Activities = (Work, Charge);
+    type Signals = (Note, Memo);
+
+    async fn run(self, flow: Flow) -> Output {
+        let mut branches = Vec::new();
+        for round in 0..if self.0 { 1 } else { 30 } {
+            let branch = async |number| match self.0 {
+                true => Box::pin(shared_helper(&flow, round)).await.map(|()| number),
+                false => shared_helper(&flow, round).await.map(|()| number),
+            };
+            branches.push(tokio::select! { it = branch(1) => it?, it = branch(2) => it? });
+            flow.call(charge(branches[round as usize])).await?;
+        }
+        flow.signal::<Memo>().await.map(|_| branches)
+    }
+}
+
+#[test]
+fn equal_steps_in_an_unbiased_select_keep_their_branches() {
+    for is_boxed in [false, true] {
+        in_both_modes(async |mut host| {
+            let run = |host: &Host| host.node.entity::<Run<Racer>>("1").unwrap();
+            run(&host).start(Racer(is_boxed)).await.unwrap();
+            for _ in 0..10 {
+                run(&host).signal(Note(0)).await.unwrap();
+                sleep(millis(1_100)).await;
+            }
+            host.crash().await;
+            run(&host).signal(Memo(String::new())).await.unwrap();
+            let (output, mut charged) = (run(&host).result().await.unwrap(), host.calls.inputs());
+            charged.retain(|input| *input != 10);
+            assert_eq!(output, Ok(charged));
+        });
+    }
 }
 
 #[test]

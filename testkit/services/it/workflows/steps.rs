@@ -100,7 +100,7 @@ impl Workflow for Script {
                 drop(flow.sleep(secs(1)));
             },
             Plan::Spin => loop {
-                flow.cancelled().await;
+                _ = flow.ask::<Till, _>("", Deposit { cents: 1 }).await;
             },
             Plan::BadKey => Ok(vec![flow.ask::<Till, _>("", Deposit { cents: 1 }).await?]),
         }
@@ -300,13 +300,11 @@ fn code_that_could_never_continue_is_quarantined() {
     for (plan, reason) in [
         (Plan::Foreign, "awaits a future that is not a step"),
         (Plan::Unlisted, "`Activities` do not list Deposit"),
-        (Plan::Endless, "exceeds the limit of 1000 steps that begin at once"),
+        (Plan::Endless, "exceeds the limit of 20000 steps in a workflow"),
+        (Plan::Spin, "a loop that waits for nothing"),
     ] {
         assert_mentions(&quarantine(&start(plan).0), &[reason]);
     }
-    let (kit, _) = start(Plan::Spin);
-    ask(&kit, Cancel).unwrap();
-    assert_mentions(&quarantine(&kit), &["a loop that waits for nothing"]);
 }
 
 #[test]

@@ -62,7 +62,7 @@ fn stored_history_keeps_replaying() {
 }
 
 #[test]
-fn records_of_level_8_match_their_golden_bytes() {
+fn records_of_levels_8_and_9_match_their_golden_bytes() {
     let seed = "09".repeat(16);
     for (name, hex, fields) in [
         ("revised", "00", "seed: None"),
@@ -81,6 +81,17 @@ fn records_of_level_8_match_their_golden_bytes() {
         ("step-ended", "01010502", "step: 2, result: Err(LimitReached)"),
         ("step-ended", "01010602", "Err(AlreadyStarted)"),
         ("step-ended", "010107017802", r#"Err(ChildTerminated("x"))"#),
+        ("steps-queued", "", "Queued"),
+        ("elapsed", "0102", "last_step: 2"),
+        ("ordered", "010300020100", "ties: [(3, 0, [1, 0])]"),
+        ("cancellation-watched", "07", "ignored: 7"),
+        ("cancelled-again", "0164", "ignored: 100"),
+        ("seed-kept", "010902", "counts: [(9, 2)]"),
+        ("work-owned", "01020701036a6f6201310201", "policy: Terminate, is_shielded: true"),
+        ("work-released", "0007", "id: Call(7)"),
+        ("work-swept", "01020207", "cause: Tree, from: Child(7)"),
+        ("update-received", "01017807017902", r#"version: 2, payload: b"y", number: 7"#),
+        ("update-answered", "07", "number: 7"),
     ] {
         let bytes = from_hex(&hex.replace("SEED", &seed)).unwrap();
         let decoded = Record::decode(name, 1, &bytes).unwrap();
@@ -175,6 +186,48 @@ fn keys_survive_the_loss_of_a_continuation_and_a_child() {
             "519c5433-6058-41a4-a322-e43d6fb60884"
         ]
     );
+}
+
+/// The start of a run whose seed continuations keep.
+const LASTING_START: [(&str, &str); 2] =
+    [("revised", "016c617374090909090909090909090909"), OLD_START];
+
+#[test]
+fn lost_calls_keep_their_keys_across_continuations_without_merging_equal_ones() {
+    let keys = |start: &[_], customers: [u64; 3], has_keys: bool| {
+        deploy(async move |flow, round| {
+            let Some(&customer) = customers.get(round as usize) else { return Ok(vec![]) };
+            let keyed = flow.with_key(&customer.to_string());
+            if has_keys { &keyed } else { &flow }.call(charge(customer)).await?;
+            flow.continue_as_new(Job(round + 1)).await
+        });
+        BTreeMap::from_iter(resume(unhex(start)).0.0.lock().unwrap().clone())
+    };
+    let first = keys(&LASTING_START, [1, 2, 1], false);
+    assert_eq!((first.len(), &first), (3, &keys(&LASTING_START, [2, 1, 1], false)));
+    // A given key does not depend on the run's start.
+    let given = keys(&LASTING_START, [1, 2, 3], true);
+    assert_eq!((given.len(), &given), (3, &keys(&NEW_START, [3, 2, 1], true)));
+    // Outside systems store these keys, so their derivation must not change.
+    let lowest = [first, given].map(|keys| keys.into_keys().next().unwrap());
+    assert_eq!(
+        lowest,
+        ["06a24cbd-caaf-4578-b59d-401da2012aab", "10001439-662e-4437-b782-83c27daf0661"]
+    );
+}
+
+#[test]
+fn no_key_repeats_when_a_continuation_takes_a_new_seed() {
+    deploy(async |flow, round| {
+        let others = (0..400).map(|it| flow.call(charge(1 + 400 * round + it)));
+        try_join_all(others.chain([flow.call(charge(0))])).await?;
+        if round < 3 { flow.continue_as_new(Job(round + 1)).await } else { Ok(vec![]) }
+    });
+    on_host(async |host| {
+        host.send(Start(Job(0))).await;
+        host.output().await.unwrap();
+        assert_eq!(BTreeSet::from_iter(host.calls.keys()).len(), 4 * 401);
+    });
 }
 
 #[test]

@@ -5,7 +5,7 @@ use duractor::{
     DurableState, EffectBuilder, EventQuery, PastState, Replace, Tenant, Transaction,
     activity::{ActivityError, ActivitySettings, Attempt, Finished, Resumed, with_state},
     watch::Watch,
-    workflow::{Cancel, Run, Signal, Start, StepError},
+    workflow::{Cancel, Run, Signal, Start, StepError, Update},
 };
 
 use crate::scenarios::{bank::Purse, prelude::*};
@@ -106,6 +106,8 @@ pub(crate) enum Route {
     Timeout,
     Cancel,
     CancelChild,
+    Update,
+    Close,
 }
 
 impl Route {
@@ -117,6 +119,8 @@ impl Route {
             Self::Timeout,
             Self::Cancel,
             Self::CancelChild,
+            Self::Update,
+            Self::Close,
         ];
         all[mix(write) as usize % all.len()]
     }
@@ -166,7 +170,8 @@ impl<const KIND: usize> Handle<Add> for Diary<KIND> {
             let effect = match Route::of(write) {
                 Route::Join => signal(start(effect)),
                 Route::Continue => start(signal(signal(effect))),
-                Route::Child | Route::Timeout => start(effect),
+                Route::Child | Route::Timeout | Route::Close => start(effect),
+                Route::Update => start(effect).deliver::<Run<Errand>, _>(&key, Update(Go)),
                 Route::Cancel | Route::CancelChild => {
                     start(effect).deliver::<Run<Errand>, _>(&key, Cancel)
                 }

@@ -1,7 +1,10 @@
 //! The code of the workflows that diaries start. Each [`Route`] makes one call and answers its diary
 //! once. A step with a wrong result panics or fails, so that the answer is missing.
 
-use duractor::workflow::{Flow, Progress, Step, StepError, Workflow};
+use duractor::{
+    activity::CallOptions,
+    workflow::{ClosePolicy, Flow, Progress, Step, StepError, Workflow},
+};
 
 use super::entities::{Add, Entry, Errand, Go, Kept, Question, Route, Trimmed, kind_of};
 use crate::scenarios::prelude::*;
@@ -54,6 +57,18 @@ impl Workflow for Errand {
                 let unsent = flow.timeout(pause(write) / 4, flow.signal::<Go>()).await;
                 assert_eq!(unsent.err(), Some(StepError::TimedOut));
             }
+            Route::Update => {
+                let (Go, responder) = flow.update().await?;
+                let options = CallOptions::default().timeout(Duration::from_secs(20));
+                let flow = flow.with_key(&started.to_string()).with_options(options);
+                flow.call(question).await?;
+                responder.reply(());
+            }
+            Route::Close if is_continued => flow.call(question).await?,
+            Route::Close => {
+                drop(flow.with_close_policy(ClosePolicy::Terminate).child(&flow.key(), chore));
+                return flow.continue_as_new(Self { started: Some(started), ..self }).await;
+            }
             Route::Cancel => return answer_in_compensation(chore, &flow).await,
             Route::CancelChild => return flow.child(&flow.key(), chore).await?.map(drop),
         }
@@ -80,6 +95,8 @@ impl Workflow for Chore {
         let write = self.write;
         match Route::of(write) {
             Route::CancelChild => answer_in_compensation(self, &flow).await?,
+            // Its parent's end terminates it.
+            Route::Close => flow.sleep(Duration::from_secs(86_400)).await?,
             _ => flow.call(Question(write, self.started)).await?,
         }
         Ok(write)
