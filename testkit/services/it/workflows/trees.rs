@@ -60,7 +60,7 @@ async fn begin(flow: &Flow, rng: &mut Rng, name: String, depth: u64) {
 
 impl Workflow for Branch {
     const KIND: &'static str = "branch";
-    type Activities = (Failing, Book);
+    type Activities = (Failing, Book, Fetch);
     type Signals = (Order,);
 
     async fn run(self, flow: Flow) {
@@ -77,8 +77,11 @@ impl Workflow for Branch {
                     all.rotation += 500;
                     all.rotation
                 });
-                let end = |it| flow.now().plus(millis((first + it) % BURST / 4));
-                join_all(Vec::from_iter((0..BURST).map(|it| flow.sleep_until(end(it))))).await;
+                let step = |it| match it % 100 {
+                    0 => flow.call(Fetch(it as usize)).map(drop).left_future(),
+                    _ => flow.sleep_until(duractor::Timestamp(it)).map(drop).right_future(),
+                };
+                join_all(Vec::from_iter((0..BURST).map(|it| step((first + it) % BURST)))).await;
             }
             if round == 0 && rng.chance(0.5) {
                 _ = flow.sleep(millis(rng.below(300))).await;
@@ -107,6 +110,7 @@ async fn boot(sim: &SimEnv) -> Node {
     };
     let settings = ActivitySettings::default().backoff(secs(2), secs(2));
     let node = small_node(sim).await.workflow::<Branch>();
+    let node = node.activity(settings, |_: Fetch, _| async { Ok(String::new()) });
     node.activity(settings, fail).activity(settings, book).start().boxed_local().await.unwrap()
 }
 

@@ -33,6 +33,8 @@ async fn ask_outside(
 ) -> Result<(), ActivityError> {
     outside.lock().insert((attempt.idempotency_key().to_owned(), (write, started)));
     tokio::time::sleep(Duration::from_millis(write % 10 * 10)).await;
+    assert!(attempt.checkpoint().is_none_or(|of: u64| of == write), "another call's checkpoint");
+    attempt.heartbeat_with(&write)?;
     if u64::from(attempt.number()) <= write % 3 { Err("it is down".into()) } else { Ok(()) }
 }
 
