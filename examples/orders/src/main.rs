@@ -110,7 +110,7 @@ enum Cli {
 
 /// Default log filter, overridden by `RUST_LOG`. The libraries report a node that is down many
 /// times per second, whereas Duractor reports it once.
-const LOG: &str = "info,openraft=error,ractor_cluster=error";
+const LOG: &str = "info,openraft=error,openraft::raft=off,ractor_cluster=error";
 
 #[tokio::main]
 async fn main() -> ExitCode {

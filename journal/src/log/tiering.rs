@@ -34,6 +34,8 @@ struct Inner {
     shared: Arc<LogContext>,
     /// The outcome of the last sweep.
     swept: Mutex<Result<Swept, JournalError>>,
+    /// Whether the directory counted as a copy when the last sweep began.
+    was_copy: AtomicBool,
     /// Whether all events have come back after tiering was turned off.
     has_left: AtomicBool,
 }
@@ -43,7 +45,9 @@ impl LogTier {
     pub(super) fn new(shared: &Arc<LogContext>) -> Option<Self> {
         let is_used = !shared.claims.url.is_empty() || tiered_bytes(shared).is_some();
         let (shared, swept) = (shared.clone(), Mutex::new(Ok(Swept::All)));
-        is_used.then(|| Self(Arc::new(Inner { shared, swept, has_left: false.into() })))
+        is_used.then(|| {
+            Self(Arc::new(Inner { shared, swept, was_copy: false.into(), has_left: false.into() }))
+        })
     }
 
     fn swept(&self) -> MutexGuard<'_, Result<Swept, JournalError>> {
@@ -110,11 +114,13 @@ impl LogTier {
             shared.check_open()?;
             check_removals(&*shared.env.disk, shared.dir(), &shared.files, |_, sealed| sealed)
         };
+        let is_copy = self.is_copy();
         let swept = shared.claims.sweep(with_readers, removed);
         // A file that is being replaced only postpones the sweep.
         let is_complete = swept.as_ref().is_ok_and(|it| *it != Swept::Postponed);
         if is_complete || matches!(swept, Err(JournalError::Tier { .. })) {
             self.swept().clone_from(&swept);
+            self.0.was_copy.store(is_copy, Relaxed);
         }
         swept
     }
@@ -151,11 +157,15 @@ impl LogTier {
         self.leftovers(Some(swept)).map_or(Ok(()), |it| Err(unavailable(it)))
     }
 
+    fn is_copy(&self) -> bool {
+        self.0.shared.claims.origin.origin().is_some_and(|it| it.0 == Origin::Copy)
+    }
+
     /// Describes the objects that remain after a sweep until an operator removes them.
     fn leftovers(&self, swept: Option<Swept>) -> Option<String> {
         let claims = &self.0.shared.claims;
         let unowned = claims.link.store.get()?.unowned();
-        let is_copy = claims.origin.origin().is_some_and(|it| it.0 == Origin::Copy);
+        let is_copy = self.is_copy();
         let what = match swept {
             Some(Swept::Held(count)) => format!(
                 "{count} objects that this node no longer needs are kept, because another data \
@@ -192,7 +202,9 @@ impl Tier for LogTier {
         let link = &shared.claims.link;
         let store = link.store.get();
         let swept = self.swept().clone();
-        let leftovers = self.leftovers(swept.clone().ok());
+        // After a move was confirmed, the next sweep frees what the last one has kept.
+        let is_current = !self.0.was_copy.load(Relaxed) || self.is_copy();
+        let leftovers = self.leftovers(swept.clone().ok().filter(|_| is_current));
         let has_leftovers = leftovers.is_some();
         let failure = link.usable().err().or(swept.err());
         let mut problems = Vec::from_iter(failure.map(|error| error.to_string()));

@@ -14,7 +14,7 @@ use futures_util::{
 };
 use tokio::{
     sync::{Mutex, RwLock, oneshot},
-    time::{Instant, sleep_until},
+    time::{Instant, sleep, sleep_until},
 };
 
 use super::{
@@ -39,7 +39,7 @@ use crate::{
         readers::{Changes, Report, Switches},
     },
     services::{query::reader::pages, singleton::Singleton},
-    support::task::{AbortOnDrop, spawn, until},
+    support::task::{AbortOnDrop, deadline, spawn, until},
 };
 
 /// How long to go without a batch before checking the position that a read model stores, and the
@@ -56,6 +56,8 @@ const MAX_BYTES_AHEAD: usize = 1 << 20;
 
 /// The longest interval between the flushes of a local sink, in seconds.
 const MAX_FLUSH_PERIOD: u64 = 8;
+/// How long a worker waits for the tier's store before it reads, and fails, without it.
+const TIER_PATIENCE: Duration = Duration::from_secs(2);
 
 /// What the workers of one version share on a node.
 pub(super) struct Team {
@@ -82,6 +84,7 @@ struct Orders {
 pub(super) async fn run(team: Arc<Team>, singleton: Singleton) -> Result<(), BoxError> {
     let shared = singleton.node()?;
     let reader = &team.plan.reader;
+    await_tier(&shared).await;
     let _running = team.running.read().await;
     shared.check_open()?;
     let mut guard =
@@ -95,6 +98,15 @@ pub(super) async fn run(team: Arc<Team>, singleton: Singleton) -> Result<(), Box
     let ran = ran.await.unwrap_or_else(|panic| Err(panic_text(panic.as_ref()).into()));
     guard.error = ran.as_ref().err().map(ToString::to_string);
     ran
+}
+
+/// Waits briefly for the tier's store, which a program attaches just after its node has started.
+async fn await_tier(shared: &NodeContext) {
+    let is_missing = || shared.journal.tier().is_some_and(|tier| !tier.status().is_attached);
+    let end = deadline(TIER_PATIENCE);
+    while is_missing() && Instant::now() < end && shared.closed_error().is_none() {
+        sleep(TIER_PATIENCE / 40).await;
+    }
 }
 
 /// A guard that updates a worker's report when the worker ends or is dropped.

@@ -81,6 +81,8 @@ async fn renamed_directory_needs_no_command_and_a_moved_one_needs_either() {
             "tier clean" => assert_eq!(clean(&site, &node, false).await.claims.len(), 1),
             _ => {}
         }
+        let problems = status(&node).problems.concat();
+        assert!(remedy != "confirm-move" || !problems.contains("tier clean"), "{problems}");
         until_erased(&site, &node).await;
     }
 }
