@@ -8,7 +8,7 @@ use std::{
 use duractor::{
     activity::{ActivityError, ActivitySettings, Attempt, with_state},
     prelude::*,
-    workflow::{Status, WorkflowStatus},
+    workflow::WorkflowStatus,
 };
 use duractor_testkit::sim::{Nemesis, World, sim_test};
 
@@ -43,13 +43,13 @@ fn app(node: NodeBuilder, world: &World) -> NodeBuilder {
 async fn unshipped_orders_are_refunded(world: World) {
     world.nemesis(Nemesis::default().at_most(4));
     let [shipped, late] = ["shipped", "late"].map(|key| world.entity::<Run<Checkout>>(key));
-    shipped.ask(Start(Checkout { cents: 500 })).await.unwrap();
-    late.ask(Start(Checkout { cents: 70 })).await.unwrap();
-    shipped.ask(Signal(Shipped { tracking: "1Z".into() })).await.unwrap();
+    shipped.start(Checkout { cents: 500 }).await.unwrap();
+    late.start(Checkout { cents: 70 }).await.unwrap();
+    shipped.signal(Shipped { tracking: "1Z".into() }).await.unwrap();
     world.skip(Duration::from_secs(4 * 86_400)).await;
     for (run, output) in [(shipped, Ok("1Z".into())), (late, Err(StepError::TimedOut))] {
         let expected = WorkflowStatus::Finished(output);
-        let has_ended = async || run.ask(Status::default()).await.is_ok_and(|it| it == expected);
+        let has_ended = async || run.status().await.is_ok_and(|it| it == expected);
         world.until("the output", Duration::from_secs(60), has_ended).await;
     }
     let bank = world.shared("bank", Bank::default);

@@ -424,6 +424,8 @@ tests:
         values: 0 2+0x19 0+0x20
       - series: 'duractor_workflows_quarantined{job="duractor", instance="a", kind="welcome"}'
         values: 0+0x40
+      - series: 'duractor_workflows_slowed_total{job="duractor", instance="a", kind="welcome"}'
+        values: 0+0x8 60+60x10 660+0x20
       - series: 'duractor_activity_oldest_failing_seconds{job="duractor", instance="a", activity="Stuck"}'
         values: 540+60x20 0+0x20
       - series: 'duractor_activity_attempts_total{job="duractor", instance="a", activity="Down"}'
@@ -443,6 +445,7 @@ tests:
         eval_time: 15m
         exp_samples:
           - {labels: '{alertname="DuractorWorkflowsQuarantined", kind="invoice"}', value: 1}
+          - {labels: '{alertname="DuractorWorkflowsSlowed", kind="welcome"}', value: 1}
           - {labels: '{alertname="DuractorActivityFailing", activity="Stuck"}', value: 1}
           - {labels: '{alertname="DuractorActivityFailing", activity="Down"}', value: 1}
       - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})

@@ -227,6 +227,14 @@ groups:
           summary: "{{ $value }} runs of the workflow {{ $labels.kind }} are quarantined."
           runbook_url: docs/operating/runbooks.md#duractorworkflowsquarantined
 
+      - alert: DuractorWorkflowsSlowed
+        expr: sum by (job, kind) (rate(duractor_workflows_slowed_total[2m])) > 0
+        for: 3m
+        labels: {severity: warning}
+        annotations:
+          summary: "A cancelled run of the workflow {{ $labels.kind }} does not stop."
+          runbook_url: docs/operating/runbooks.md#duractorworkflowsslowed
+
       # One call that is stuck among many that succeed, or most attempts failing.
       - alert: DuractorActivityFailing
         expr: >-

@@ -103,14 +103,16 @@ macro_rules! parts {
             self
         }
 
-        /// Makes a [`call`](Self::call) with its own timeouts and retries.
-        pub fn call_with<A: Command>(self, input: A, options: CallOptions) -> Self
-        where
-            E: Handle<Finished<A>>,
-        {
-            let mut this = self.call(input);
-            this.effect.requests.push(SystemRequest::Configure(options));
-            this
+        /// Gives its own timeouts and retries to the call that this effect has added last, with
+        /// [`call`](Self::call) or [`wait_for`](Effect::wait_for). Does nothing if there is none.
+        pub fn with_options(mut self, options: CallOptions) -> Self {
+            let requests = &mut self.effect.requests;
+            if let Some(at) =
+                requests.iter().rposition(|it| matches!(it, SystemRequest::Call { .. }))
+            {
+                requests.insert(at + 1, SystemRequest::Configure(options));
+            }
+            self
         }
 
         /// Cancels the [calls](Self::call) of earlier commands whose input `matches`.

@@ -64,7 +64,7 @@ impl EventSourced for Order {
 }
 
 handler!(Order, Pay, |_, Pay(plan), _| Effect::reply(()).call(Charge(plan)));
-handler!(Order, PayWith, |_, it, _| Effect::reply(()).call_with(Charge(it.0), it.1));
+handler!(Order, PayWith, |_, it, _| Effect::reply(()).call(Charge(it.0)).with_options(it.1));
 handler!(Order, Notify, |_, _, _| Effect::reply(()).call(Email));
 handler!(Order, Close, |_, Close(plan), _| Effect::reply(()).call(Charge(plan)).delete());
 handler!(Order, Outcomes, |outcomes, _, _| Effect::reply(outcomes.clone()));

@@ -134,8 +134,9 @@ async fn locked_bucket_gets_checksums_and_few_versions() {
     }
     node.shutdown().await;
     let versions = curl(minio, "locked?prefix=orders%2Fhead&versions=", &[]).await.unwrap();
+    // The start, the shutdown's flush and its end each write the head.
     let versions = versions.matches("<Version>").count() as u64;
-    assert!((1..=2 + began.elapsed().as_secs() / 5).contains(&versions), "{versions}");
+    assert!((1..=3 + began.elapsed().as_secs() / 5).contains(&versions), "{versions}");
     // Amazon S3 requires this header, and MinIO only checks its value.
     let sent = String::from_utf8_lossy(&sent.lock().unwrap()).into_owned();
     let puts: Vec<_> = sent.split("PUT /locked/").skip(1).collect();

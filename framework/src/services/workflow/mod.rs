@@ -41,6 +41,7 @@ mod suspended;
 mod ties;
 mod timeline;
 mod turn;
+mod unfinished;
 mod update;
 mod waiters;
 mod waits;

@@ -13,6 +13,7 @@ use super::{
     metrics,
     record::{AMENDED_LEVEL, Record},
     runs,
+    unfinished::Unfinished,
     waiters::{self, Waiters},
 };
 use crate::{
@@ -99,6 +100,7 @@ impl Service for WorkflowService {
         node.command(ClientAccess::Denied, RateLimit::Counted, runs::describe);
         node.command(ClientAccess::Denied, RateLimit::Exempt, waiters::answer);
         node.state(Waiters::default());
+        node.state(Unfinished::default());
         node.state(BeforeRemoval(|kind, run, removal| Box::pin(dismiss(kind, run, removal))));
         metrics::declare(node);
     }

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use duractor_journal::{EntityId, Head, ReplayRange, Seq, ShardId, Tenant, Timestamp};
-use futures_util::TryStreamExt;
+use futures_util::{TryStreamExt, future::join_all};
 use serde::{Deserialize, Serialize};
 
-use super::{commands::Resume, history::History};
+use super::{commands::Resume, history::History, unfinished};
 use crate::{
     Command,
     codec::json::Json,
@@ -19,11 +19,12 @@ use crate::{
     runtime::{node_context::NodeContext, service::Inbound},
     services::{
         inspect::{
-            Cursor, Inspector, Quarantine, Scanned, Visit, newest_snapshot, quarantined_here,
+            Cursor, Gap, Inspector, Quarantine, Scanned, Visit, newest_snapshot, quarantined_here,
             scan_step,
         },
         schemas::{ShapeOf, StoredSchemas},
     },
+    support::counted::Counted,
 };
 
 /// How many of a run's newest events are read first. They usually decide its status.
@@ -102,11 +103,13 @@ impl Inspector {
     /// Scans for up to `limit` runs of workflows, for about 2 seconds at most. Their order is
     /// arbitrary but stable, and their kinds need not be registered.
     ///
-    /// Quarantined runs are listed from memory. Statuses have no index, so any other complete scan
-    /// walks the ids of all entities, and reads the newest 8 events of each run that has the
-    /// filter's kind and tenant. If those are all signals or the framework's own events, it reads
-    /// further back, or the snapshot if the earlier events are deleted. It reads no events of other
-    /// entities, and never replays a run.
+    /// Quarantined runs are listed from memory. Running and terminated ones come from an index, which
+    /// a shard's owner builds at the first such listing, from the events that start and end runs.
+    ///
+    /// Any other listing walks the ids of all entities, and reads the newest 8 events of each run
+    /// that has the filter's kind and tenant, or more if those are all signals or the framework's own
+    /// events. So does a listing of a kind that deletes its events or is not registered, and one of a
+    /// shard that a split has created. No listing replays a run.
     ///
     /// # Errors
     ///
@@ -160,7 +163,29 @@ pub(super) async fn list(inbound: Inbound<List>) -> Result<Json<Scanned<RunInfo>
             Ok(Vec::from_iter(run.map(|run| (0, run))))
         })
     };
-    scan_step(&*shared.journal, (from, limit), wanted, visit).await.map(Json)
+    let is_unfinished = matches!(status, Some(RunStatus::Running | RunStatus::Terminated));
+    // Only a scan has a cursor within a run.
+    if !is_unfinished || from.item.is_some() || !unfinished::covers(shared, shard, &filter.kinds) {
+        return scan_step(&*shared.journal, (from, limit), wanted, visit).await.map(Json);
+    }
+    let runs = unfinished::after(shared, (shard, from.entity.as_ref()), limit, wanted).await;
+    let Some(runs) = runs.map_err(AskError::journal)? else {
+        return Ok(Json(Scanned { items: Vec::new(), next: Some(from), gaps: Vec::new() }));
+    };
+    let next = match runs.last().filter(|_| runs.len() == limit) {
+        Some(last) => Some(Cursor { shard, entity: Some(last.clone()), item: None }),
+        None => Cursor::after_shard(shard, &shared.map.get()),
+    };
+    let mut found = Scanned { items: Vec::new(), next, gaps: Vec::new() };
+    for (run, visited) in runs.iter().zip(join_all(runs.iter().cloned().map(visit)).await) {
+        match visited {
+            Ok(visited) => found.items.extend(visited.into_iter().map(|(_, run)| run)),
+            Err(reason) => {
+                found.gaps.push(Gap { shard, reason: format!("skipped {run}: {reason}") })
+            }
+        }
+    }
+    Ok(Json(found))
 }
 
 pub(super) async fn describe(it: Inbound<Describe>) -> Result<Json<Option<RunInfo>>, AskError> {
@@ -196,7 +221,7 @@ async fn find(
     if let Some(run) = quarantined.get(&entity) {
         return Ok(Some(run.clone()));
     }
-    let read = Reading::of(shared, &entity).await;
+    let read = Reading::of(shared, &Counted(entity.clone())).await;
     let Reading { status, updated, .. } = read.map_err(|error| error.to_string())?;
     Ok(status.map(|status| RunInfo { entity, status, updated, quarantine: None }))
 }

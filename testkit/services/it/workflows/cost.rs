@@ -127,3 +127,44 @@ fn continuation_costs_the_same_however_many_signals_wait() {
     });
     assert!(few > 0 && 2 * many <= 3 * few, "{few}, {many}");
 }
+
+#[test]
+fn listing_by_status_reads_only_the_unfinished_runs() {
+    use duractor::inspect::Cursor;
+
+    use super::replays::Racer;
+
+    on_host(async |host| {
+        let run = |key: u64| host.node.entity::<Run<Racer>>(&key.to_string()).unwrap();
+        let inspector = host.node.inspect();
+        let list = async |status| {
+            let (mut filter, mut found, mut next) =
+                (RunFilter::default(), Vec::new(), Some(Cursor::default()));
+            (filter.kinds, filter.status) = (vec!["racer".into()], Some(status));
+            take_visits();
+            while let Some(from) = next {
+                let page = inspector.workflows(&filter, from, 2).await.unwrap();
+                found.extend(page.items.iter().map(|it| it.entity.key().parse::<u64>().unwrap()));
+                next = page.next;
+            }
+            found.sort_unstable();
+            (found, take_visits())
+        };
+        for key in 0..40 {
+            run(key).start(Racer(true)).await.unwrap();
+        }
+        for key in 5..40 {
+            run(key).signal(Memo(String::new())).await.unwrap();
+        }
+        sleep(secs(1)).await;
+        assert_eq!(list(RunStatus::Running).await, (vec![0, 1, 2, 3, 4], 5));
+        inspector.change_workflow(run(0).id(), WorkflowChange::Terminate, "").await.unwrap();
+        run(1).delete().await.unwrap();
+        run(9).delete().await.unwrap();
+        run(9).start(Racer(true)).await.unwrap();
+        sleep(secs(1)).await;
+        assert_eq!(list(RunStatus::Running).await, (vec![2, 3, 4, 9], 5));
+        assert_eq!(list(RunStatus::Terminated).await.0, [0]);
+        assert_eq!(list(RunStatus::Finished).await.0.len(), 34);
+    });
+}

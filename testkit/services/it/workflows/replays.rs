@@ -218,7 +218,7 @@ async fn shared_helper(flow: &Flow, round: u64) -> Result<(), StepError> {
 
 commands! {
     /// Races two equal steps in each round, in boxed futures if it is true.
-    pub(super) struct Racer(bool) -> Output;
+    pub(super) struct Racer(pub(super) bool) -> Output;
 }
 
 impl Workflow for Racer {
