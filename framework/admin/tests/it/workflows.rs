@@ -103,7 +103,7 @@ async fn runs_are_listed_by_kind_status_and_tenant_and_are_counted() {
         r#"started_total{kind="subscription"} 4"#,
         r#"continued_total{kind="subscription"} 1"#,
         r#"finished_total{kind="subscription"} 1"#,
-        r#"terminated_total{kind="subscription"} 1"#,
+        r#"terminated_total{kind="subscription"} 2"#,
         r#"terminated_total{kind="invoice"} 1"#,
         r#"quarantined{kind="invoice"} 2"#,
     ] {
@@ -226,7 +226,8 @@ async fn list_reads_only_the_newest_events_of_the_selected_runs() {
         bill_and_cancel(&subscription(&served.node, tenant, key), "ada").await;
     }
     for (query, runs) in [
-        ("kind=subscription&status=running", 3),
+        ("kind=subscription&status=finished", 3),
+        ("kind=subscription&status=running", 0),
         ("kind=subscription&tenant=acme", 1),
         ("status=quarantined", 0),
     ] {
