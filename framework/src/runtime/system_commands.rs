@@ -350,12 +350,10 @@ pub(crate) enum Removal {
 /// The function that lets an entity tell others of its removal, just before that happens. A service
 /// declares it as its state.
 pub(crate) struct BeforeRemoval(
-    pub(crate)  for<'a> fn(
-        &'a Arc<EntityRegistry>,
-        &'a EntityId,
-        Removal,
-    ) -> BoxFuture<'a, Result<(), AskError>>,
+    pub(crate) for<'a> fn(&'a Arc<EntityRegistry>, &'a EntityId, Removal) -> Announcing<'a>,
 );
+
+type Announcing<'a> = BoxFuture<'a, Result<(), AskError>>;
 
 /// Runs [`BeforeRemoval`].
 pub(crate) async fn announce_removal(

@@ -97,6 +97,7 @@ impl<'a> Batch<'a> {
 
     /// Forgets work that has ended.
     pub(super) fn release(&mut self, id: WorkId) {
+        self.owned.remove(&id);
         if self.stored.work.contains_key(&id) && self.is_amended() {
             self.records.push(Record::Released { id });
         }
@@ -112,7 +113,8 @@ impl<'a> Batch<'a> {
 
     /// Begins to stop the run's work, unless a stronger cause is already doing that.
     pub(super) fn begin_sweep(&mut self, cause: Cause) {
-        if self.sweep.is_none_or(|sweep| sweep.cause < cause) {
+        let has_work = !(self.stored.work.is_empty() && self.owned.is_empty());
+        if has_work && self.sweep.is_none_or(|sweep| sweep.cause < cause) {
             self.sweep = Some(Sweep::new(cause));
         }
     }

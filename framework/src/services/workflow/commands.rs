@@ -150,7 +150,7 @@ pub enum WorkflowStatus<R> {
 }
 
 /// Ends the sleeps that are due, continues the work that did not fit in a batch, and carries out an
-/// operator's restart.
+/// operator's change to a quarantined run.
 #[derive(Command)]
 #[command(name = "workflow.resume", reply = ())]
 pub(super) struct Resume;
@@ -159,11 +159,6 @@ pub(super) struct Resume;
 #[derive(Command)]
 #[command(name = "workflow.answered", reply = ())]
 pub(super) struct Answered(pub(super) EntityId, pub(super) u64, pub(super) Result<Bytes, String>);
-
-/// Completes a termination that was recorded while the run was quarantined.
-#[derive(Command)]
-#[command(name = "workflow.terminated", reply = ())]
-pub(super) struct Terminated;
 
 /// Ends a workflow without running its function. Replies whether it was running.
 #[derive(Command)]

@@ -88,8 +88,19 @@ pub(super) fn terminate(
     sweep(batch, Some(if is_tree { Cause::Tree } else { Cause::End }));
 }
 
+/// Continues the sweep of a run that has ended. If there is none, the run was terminated while it was
+/// quarantined, and has yet to act on that.
+pub(super) fn resume(code: Code, history: &History, batch: &mut Batch<'_>) {
+    let Some(Err(reason)) = history.end.as_ref().filter(|_| !batch.is_sweeping()) else {
+        return sweep(batch, None);
+    };
+    let by = if [DELETED, ERASED].contains(&&**reason) { By::Removal } else { By::Operator };
+    after_termination((code, history), batch, (by, reason));
+    sweep(batch, Some(Cause::End));
+}
+
 /// Adds the requests that follow the record of a termination, except for its sweep.
-pub(super) fn after_termination(
+fn after_termination(
     (code, history): (Code, &History),
     batch: &mut Batch<'_>,
     (by, reason): (By, &str),

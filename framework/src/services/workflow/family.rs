@@ -3,14 +3,11 @@
 use duractor_journal::EntityId;
 
 use super::{
-    commands::{
-        Adopt, CancelChild, ChildEnded, Dismiss, Terminate, TerminateChild, TerminateTree,
-        Terminated,
-    },
+    commands::{Adopt, CancelChild, ChildEnded, Dismiss, Terminate, TerminateChild, TerminateTree},
     definition::Workflow,
-    ending::{self, By, DELETED, ERASED},
+    ending::{self, By, DELETED},
     history::History,
-    policy::{Cause, WorkId},
+    policy::WorkId,
     record::{Record, StepError},
     replay::Code,
     requests::answer,
@@ -114,17 +111,6 @@ impl<W: Workflow> Handle<Terminate> for Run<W> {
 impl<W: Workflow> Handle<TerminateTree> for Run<W> {
     fn handle(&self, history: &History, it: TerminateTree, cx: &Context) -> Effect<Self, bool> {
         Self::terminate((history, cx), (By::Operator, &it.reason), true)
-    }
-}
-
-impl<W: Workflow> Handle<Terminated> for Run<W> {
-    fn handle(&self, history: &History, _: Terminated, context: &Context) -> Effect<Self, ()> {
-        let Some(Err(reason)) = &history.end else { return Effect::reply(()) };
-        let by = if [DELETED, ERASED].contains(&&**reason) { By::Removal } else { By::Operator };
-        Self::batch(history, context, |batch| {
-            ending::after_termination((Code::of::<W>(), history), batch, (by, reason));
-            ending::sweep(batch, Some(Cause::End));
-        })
     }
 }
 

@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    commands::{Dismiss, Resume, Terminate, TerminateTree, Terminated},
+    commands::{Dismiss, Resume, Terminate, TerminateTree},
     committed::committed,
     ending::{DELETED, ERASED},
     metrics,
     record::{AMENDED_LEVEL, Record},
-    runs,
+    runs::{self, RunStatus},
     unfinished::Unfinished,
     waiters::{self, Waiters},
 };
@@ -115,7 +115,13 @@ async fn change(inbound: Inbound<Change>) -> Result<bool, AskError> {
     match change {
         WorkflowChange::Restart => restart(&kind, &entity, reason).await,
         WorkflowChange::Terminate => {
-            end(&kind, &entity, &Terminate { reason: reason.clone() }, reason).await
+            let was_running =
+                end(&kind, &entity, &Terminate { reason: reason.clone() }, reason).await?;
+            // An earlier attempt on a quarantined run may have failed after its first step.
+            if !was_running && runs::has_status(&shared, &entity, RunStatus::Terminated).await {
+                ask(&kind, &entity, &Resume).await?;
+            }
+            Ok(was_running)
         }
         WorkflowChange::TerminateTree => {
             end(&kind, &entity, &TerminateTree { reason: reason.clone() }, reason).await
@@ -166,7 +172,7 @@ async fn end(
         return done;
     }
     unblock(kind, run, Record::Terminated { reason }).await?;
-    ask(kind, run, &Terminated).await?;
+    ask(kind, run, &Resume).await?;
     ask(kind, run, command).await.map(|_| true)
 }
 

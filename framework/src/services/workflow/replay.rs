@@ -99,7 +99,8 @@ impl Replay {
         };
         let first = try_once(false);
         let retries = (0..MAX_RETRIES).take_while(|_| first.may_be_mistaken());
-        let matching = retries.map(|it| try_once(it % 2 == 0)).find(|it| !it.may_be_mistaken());
+        let matching =
+            retries.map(|it| try_once(it % 2 == 0)).find(|it| it.execution().fault.is_none());
         matching.unwrap_or(first)
     }
 

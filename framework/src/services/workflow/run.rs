@@ -305,7 +305,9 @@ impl<W: Workflow> Handle<Answered> for Run<W> {
 impl<W: Workflow> Handle<Resume> for Run<W> {
     fn handle(&self, history: &History, _: Resume, context: &Context) -> Effect<Self, ()> {
         match history.end {
-            Some(_) => Self::batch(history, context, |batch| ending::sweep(batch, None)),
+            Some(_) => Self::batch(history, context, |batch| {
+                ending::resume(Code::of::<W>(), history, batch)
+            }),
             None => Self::turn(history, context, |_| ()),
         }
     }

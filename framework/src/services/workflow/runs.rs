@@ -196,9 +196,9 @@ pub(super) async fn describe(it: Inbound<Describe>) -> Result<Json<Option<RunInf
     run.map(Json).map_err(|reason| AskError::Unavailable { shard, reason })
 }
 
-/// Returns whether a run's committed events say that it is running.
-pub(super) async fn is_running(shared: &NodeContext, entity: &EntityId) -> bool {
-    Reading::of(shared, entity).await.is_ok_and(|read| read.status == Some(RunStatus::Running))
+/// Returns whether a run's committed events say that it has this status.
+pub(super) async fn has_status(shared: &NodeContext, entity: &EntityId, status: RunStatus) -> bool {
+    Reading::of(shared, entity).await.is_ok_and(|read| read.status == Some(status))
 }
 
 type Runs = BTreeMap<EntityId, RunInfo>;

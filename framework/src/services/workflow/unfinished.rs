@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use dashmap::DashMap;
 use duractor_journal::{EntityId, JournalError, Position, ShardId, Term, follow::Filter};
 use futures_util::TryStreamExt;
-use tokio::{sync::Mutex, time::timeout_at};
+use tokio::{sync::Mutex, time::Instant};
 
 use super::commands::Resume;
 use crate::{
@@ -50,9 +50,8 @@ pub(super) async fn after(
     if index.epoch != epoch {
         *index = Index { epoch, ..Index::default() };
     }
-    match timeout_at(deadline(STEP_TIME), index.catch_up(shared, shard)).await {
-        Ok(caught_up) => caught_up?,
-        Err(_) => return Ok(None),
+    if !index.catch_up(shared, shard).await? {
+        return Ok(None);
     }
     let later = match cursor {
         Some(run) => index.runs.range((run.hash64(), run.clone())..),
@@ -65,7 +64,13 @@ pub(super) async fn after(
 }
 
 impl Index {
-    async fn catch_up(&mut self, shared: &NodeContext, shard: ShardId) -> Result<(), JournalError> {
+    /// Reads the new starts and ends for a while. Returns whether it has read them all.
+    async fn catch_up(
+        &mut self,
+        shared: &NodeContext,
+        shard: ShardId,
+    ) -> Result<bool, JournalError> {
+        let until = deadline(STEP_TIME);
         let mut filter = Filter::default();
         // No entity has this kind, so only the names match.
         filter.kinds = vec![String::new()];
@@ -85,7 +90,10 @@ impl Index {
                 }
             }
             self.through = page.through;
+            if Instant::now() >= until {
+                break;
+            }
         }
-        Ok(())
+        Ok(self.through >= end)
     }
 }

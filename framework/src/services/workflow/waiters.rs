@@ -12,7 +12,7 @@ use tokio::{sync::watch, time::timeout};
 
 use super::{
     record::{REVISED_LEVEL, Record},
-    runs,
+    runs::{self, RunStatus},
 };
 use crate::{
     Command,
@@ -54,7 +54,7 @@ pub(super) async fn answer(inbound: Inbound<Await>) -> Result<Option<End>, AskEr
     let Waiters(waiters) = shared.state();
     let mut ended = waiters.entry(entity.clone()).or_default().subscribe();
     let wait = async {
-        if runs::is_running(&shared, &entity).await {
+        if runs::has_status(&shared, &entity, RunStatus::Running).await {
             let _ = ended.changed().await;
         }
     };

@@ -8,6 +8,7 @@ mod coordinators;
 mod growing;
 mod pairs;
 mod split;
+mod trees;
 mod waiters;
 mod work;
 mod writer;

@@ -89,10 +89,15 @@ pub(super) async fn write_metadata(root: &Path) {
     node.shutdown().await;
 }
 
-async fn open(file: &str) -> (tempfile::TempDir, Node) {
+pub(super) fn unpack(file: &str) -> tempfile::TempDir {
     let (root, dir) = (tempfile::tempdir().unwrap(), env!("CARGO_MANIFEST_DIR"));
     let fixture = fs::read(Path::new(dir).join("it/stored_data").join(file)).unwrap();
     archive::unpack(&fixture, root.path());
+    root
+}
+
+async fn open(file: &str) -> (tempfile::TempDir, Node) {
+    let root = unpack(file);
     let node = start(root.path(), true).await;
     (root, node)
 }
