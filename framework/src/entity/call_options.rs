@@ -40,4 +40,14 @@ impl CallOptions {
     pub fn max_attempts(self, attempts: u32) -> Self {
         Self { max_attempts: Some(attempts), ..self }
     }
+
+    /// Takes whatever is not set from `other`.
+    pub(crate) fn or(self, other: Self) -> Self {
+        Self {
+            timeout: self.timeout.or(other.timeout),
+            heartbeat_timeout: self.heartbeat_timeout.or(other.heartbeat_timeout),
+            backoff: self.backoff.or(other.backoff),
+            max_attempts: self.max_attempts.or(other.max_attempts),
+        }
+    }
 }

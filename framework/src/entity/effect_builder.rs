@@ -107,9 +107,10 @@ macro_rules! parts {
         /// [`call`](Self::call) or [`wait_for`](Effect::wait_for). Does nothing if there is none.
         pub fn with_options(mut self, options: CallOptions) -> Self {
             let requests = &mut self.effect.requests;
-            if let Some(at) =
-                requests.iter().rposition(|it| matches!(it, SystemRequest::Call { .. }))
-            {
+            let is_call = |it: &SystemRequest| {
+                matches!(it, SystemRequest::Call { .. } | SystemRequest::Configure(_))
+            };
+            if let Some(at) = requests.iter().rposition(is_call) {
                 requests.insert(at + 1, SystemRequest::Configure(options));
             }
             self

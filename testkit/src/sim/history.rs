@@ -98,6 +98,9 @@ enum Fits {
     Whole,
 }
 
+/// How often a workflow decides a command before its events count as different.
+const WORKFLOW_TRIES: usize = 200;
+
 /// Hint for a command that got its reply after an attempt with an unknown outcome.
 const LATE_ATTEMPT_HINT: &str = ". An earlier attempt with an unknown outcome may have arrived late: a \
                     command that is rejected without writing an event is not deduplicated";
@@ -308,6 +311,13 @@ impl<'a, E: EventSourced> JournalModel<'a, E> {
 
     /// Compares these records with the handler's decision on the state before them.
     fn explains(&self, entity: &E, command: &SentCommand<E>, from: usize, last: usize) -> Fits {
+        // A workflow's `select!` may begin its steps in any order.
+        let tries = if E::REPLY_HISTORY.is_some() { WORKFLOW_TRIES } else { 1 };
+        let mut fits = (0..tries).map(|_| self.compare(entity, command, from, last));
+        fits.find(|fits| *fits > Fits::Not).unwrap_or(Fits::Not)
+    }
+
+    fn compare(&self, entity: &E, command: &SentCommand<E>, from: usize, last: usize) -> Fits {
         let written = self.journal[from..=last].iter().filter(|record| !testing::is_kept(record));
         let written: Vec<_> = written.map(|record| &record.event).collect();
         let now = self.journal[last].timestamp;

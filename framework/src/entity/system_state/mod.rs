@@ -361,7 +361,7 @@ impl SystemState {
             Reserved::CallEnded { number } => activities.end(number),
             Reserved::CallAwaited { number, waiter } => activities.add_waiter(number, waiter),
             Reserved::CallConfigured { number, options } => {
-                activities.change_details(number, |details| details.options = options);
+                activities.change_details(number, |it| it.options = options.or(it.options));
             }
             Reserved::CallCheckpointed { number, value } => {
                 activities.change_details(number, |details| details.checkpoint = Some(value));

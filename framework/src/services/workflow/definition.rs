@@ -76,7 +76,7 @@ pub trait Workflow: Command {
 
     /// Returns the settings of the entity kind. By default a run leaves memory after 10 s without
     /// work. Regardless of these settings, the kind is not multi-site, has state version 1, and has
-    /// room in its outbox for every step.
+    /// room in its outbox for every step, and in its mailbox for every update.
     fn settings() -> EntitySettings {
         EntitySettings::default().idle_timeout(Duration::from_secs(10))
     }

@@ -21,6 +21,10 @@ use crate::entity::system_state::{
 pub(super) const DELETED: &str = "it was deleted";
 pub(super) const ERASED: &str = "it was erased";
 
+pub(super) fn is_removal(reason: &str) -> bool {
+    [DELETED, ERASED].contains(&reason)
+}
+
 /// The source of a termination.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum By {
@@ -94,7 +98,7 @@ pub(super) fn resume(code: Code, history: &History, batch: &mut Batch<'_>) {
     let Some(Err(reason)) = history.end.as_ref().filter(|_| !batch.is_sweeping()) else {
         return sweep(batch, None);
     };
-    let by = if [DELETED, ERASED].contains(&&**reason) { By::Removal } else { By::Operator };
+    let by = if is_removal(reason) { By::Removal } else { By::Operator };
     after_termination((code, history), batch, (by, reason));
     sweep(batch, Some(Cause::End));
 }

@@ -121,9 +121,13 @@ impl Execution {
         (step, None)
     }
 
+    pub(super) fn is_stoppable(&self, step: u32) -> bool {
+        self.stoppable.contains_key(&step)
+    }
+
     /// Has a child or a call cancelled, unless it has ended or was cancelled before.
     pub(super) fn cancel_step(&mut self, step: u32) {
-        let is_due = self.stoppable.contains_key(&step) && !self.cancelled.contains(&step);
+        let is_due = self.is_stoppable(step) && !self.cancelled.contains(&step);
         self.cancelling.extend(is_due.then_some(step));
     }
 

@@ -382,7 +382,9 @@ impl Flow {
         read: Read<T>,
     ) -> Step<T> {
         let (execution, site) = (&mut *self.execution.borrow_mut(), Location::caller());
-        let wait = execution.waits.add(Wait::new(goal, (site, likeness), execution.is_shielded));
+        let mut wait = Wait::new(goal, (site, likeness), execution.is_shielded);
+        wait.is_stoppable = step.as_ref().is_some_and(|(step, _)| execution.is_stoppable(*step));
+        let wait = execution.waits.add(wait);
         Step { execution: self.execution.clone(), wait, step, read }
     }
 }

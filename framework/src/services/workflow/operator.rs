@@ -20,7 +20,10 @@ use crate::{
     Command,
     entity::{
         error::AskError,
-        system_state::{SystemState, activities::ACTIVITY_LEVEL},
+        system_state::{
+            SystemState,
+            activities::{ACTIVITY_LEVEL, PROMISE},
+        },
     },
     net::framing::short,
     runtime::{
@@ -37,8 +40,7 @@ use crate::{
 };
 
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// How long an erasure waits for a run's last deliveries, which it would discard, and how often it
-/// checks them.
+/// How long a removal waits for a run's last messages, and how often it checks them.
 const PATIENCE: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -195,12 +197,13 @@ async fn dismiss(
     while has_more {
         has_more = ask(kind, run, &command).await?;
     }
-    let (until, is_sending) =
-        (deadline(PATIENCE), |it: &SystemState| it.outbox().is_some_and(|it| !it.is_empty()));
-    while removal == Removal::Erasure
-        && Instant::now() < until
-        && inspect_system_state(kind, run, is_sending).await?
-    {
+    // Any removal would drop the errors for the updates, and an erasure would drop the deliveries.
+    let is_busy = move |state: &SystemState| {
+        state.calls().values().any(|call| call.input.command == PROMISE)
+            || removal == Removal::Erasure && state.outbox().is_some_and(|it| !it.is_empty())
+    };
+    let until = deadline(PATIENCE);
+    while Instant::now() < until && inspect_system_state(kind, run, is_busy).await? {
         sleep(POLL_INTERVAL).await;
     }
     Ok(())

@@ -13,9 +13,10 @@ impl Flow {
         Self { options: StepOptions { policy, ..self.options.clone() }, ..self.clone() }
     }
 
-    /// Sets the timeouts and retries of calls.
+    /// Sets the timeouts and retries of calls. Those that `options` does not set stay as they are.
     #[must_use]
     pub fn with_options(&self, options: CallOptions) -> Self {
+        let options = options.or(self.options.call.unwrap_or_default());
         Self {
             options: StepOptions { call: Some(options), ..self.options.clone() },
             ..self.clone()

@@ -8,7 +8,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use super::{
     commands::{ReadProgress, Status, WorkflowStatus},
     definition::{Progress, Workflow},
-    ending::{DELETED, ERASED},
+    ending::is_removal,
     history::History,
     record::Record,
     run::Run,
@@ -120,9 +120,9 @@ fn failed(error: AskError) -> WorkflowError {
 }
 
 fn output<W: Workflow>(end: Result<Bytes, String>) -> Result<W::Reply, WorkflowError> {
-    let reply = end.map_err(|reason| match &*reason {
-        DELETED | ERASED => WorkflowError::Deleted,
-        _ => WorkflowError::Terminated(reason),
+    let reply = end.map_err(|reason| match is_removal(&reason) {
+        true => WorkflowError::Deleted,
+        false => WorkflowError::Terminated(reason),
     })?;
     decode_reply::<W>(&reply).map_err(AskError::Codec).map_err(failed)
 }

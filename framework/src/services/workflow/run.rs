@@ -70,7 +70,9 @@ impl<W: Workflow> EventSourced for Run<W> {
         let own = W::settings();
         // A full outbox would reject a cancellation that has something to compensate.
         let outbox = own.outbox.max(2 * MAX_STEPS_TO_END);
-        EntitySettings { multi_site: false, state_version: 1, outbox, ..own }
+        // Each update that waits takes a place, and must leave room for the other commands.
+        let mailbox = own.mailbox.saturating_add(MAX_STEPS);
+        EntitySettings { multi_site: false, state_version: 1, outbox, mailbox, ..own }
     }
 
     fn wants_snapshot(&self, history: &History, record: &Record, _: Seq) -> bool {
@@ -127,12 +129,19 @@ impl<W: Workflow> Run<W> {
         context: &Context,
         (id, result): (WorkId, StepResult),
     ) -> Effect<Self, ()> {
+        // A terminated child stays a part of the tree, because its own children may still run.
+        let is_kept = matches!(&result, Err(StepError::ChildTerminated(reason)) if !ending::is_removal(reason));
+        let release = |batch: &mut Batch<'_>| {
+            if !is_kept {
+                batch.release(id);
+            }
+        };
         if history.end.is_some() {
-            return Self::batch(history, context, |batch| batch.release(id));
+            return Self::batch(history, context, release);
         }
         let mut turn = Turn::begin(Code::of::<W>(), history, context);
         turn.end_step(id, result);
-        turn.batch.release(id);
+        release(&mut turn.batch);
         Effect { effect: turn.finish(), reply: ReplySource::Ready(()) }
     }
 

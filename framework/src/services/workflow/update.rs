@@ -39,8 +39,8 @@ pub enum UpdateError {
     /// The run ended before the function took the update.
     #[error("the workflow ended before it took the update")]
     Ended,
-    /// The function may have acted on the update. It dropped the [`Responder`], or an operator
-    /// terminated the run or failed the wait.
+    /// The function may have acted on the update. It dropped the [`Responder`] or continued as new
+    /// with it, or took the update as a signal. Or an operator terminated or removed the run.
     #[error("the workflow did not answer the update")]
     Unanswered,
 }

@@ -48,6 +48,8 @@ pub(super) struct Wait {
     failure: Option<StepError>,
     /// The form in which a cancellation reaches it, if it was created after one.
     late: Option<Source>,
+    /// Whether a cancellation is passed on to its child or call.
+    pub(super) is_stoppable: bool,
     /// Whether it was created or last polled in a shield.
     is_shielded: bool,
     /// Set while it is being awaited.
@@ -110,15 +112,22 @@ impl Wait {
         is_shielded: bool,
     ) -> Self {
         let goal = Goal { source, due, id: 0 };
-        Self { goal, site, likeness, failure, late: None, is_shielded, waker: None, address: 0 }
+        let (late, is_stoppable, waker, address) = Default::default();
+        Self { goal, site, likeness, failure, late, is_stoppable, is_shielded, waker, address }
     }
 
     fn sources(&self) -> impl Iterator<Item = Source> + use<> {
         let Goal { source, due, .. } = self.goal;
         let only_waits = due.is_some() || matches!(source, Source::Signal(_));
-        let is_interrupted = source == Source::Cancellation || only_waits && !self.is_shielded;
+        let is_held = self.is_stoppable && matches!(self.late, Some(Source::Repetition(_)));
+        let (is_interrupted, has_own) = match source {
+            Source::Cancellation => (true, false),
+            _ if self.is_shielded => (false, true),
+            // The result of the cancelled work counts only after the next repetition.
+            _ => (only_waits || is_held, !is_held),
+        };
         let cancellation = is_interrupted.then(|| self.late.unwrap_or(Source::Cancellation));
-        cancellation.into_iter().chain(Some(source).filter(|it| *it != Source::Cancellation))
+        cancellation.into_iter().chain(has_own.then_some(source))
     }
 
     fn rank(&self, id: u32) -> Rank {
@@ -311,11 +320,10 @@ impl Waits {
         let granted = self.granted.take_if(|(granted, _)| *granted == id);
         let wait = self.all.get(&id)?;
         let result = match granted.map(|(_, source)| source) {
+            Some(Source::Repetition(_)) if wait.is_stoppable => None,
             Some(Source::Cancellation | Source::Repetition(_))
                 if !is_shielded || wait.goal.source == Source::Cancellation =>
             {
-                let is_late = u32::from(wait.late.is_some());
-                self.ignored = self.ignored.map(|count| count.saturating_add(is_late));
                 Some(Err(StepError::Cancelled))
             }
             Some(Source::Signal(name)) => self.take_signal(name).map(Ok),
@@ -327,12 +335,19 @@ impl Waits {
             Some(Source::Cancellation | Source::Repetition(_)) | None => None,
         };
         if result.is_some() {
-            self.remove(id);
+            let wait = self.remove(id)?;
+            let is_cancelled = matches!(result, Some(Err(StepError::Cancelled)))
+                || wait.is_stoppable && !is_shielded;
+            let is_ignored = u32::from(is_cancelled && wait.late.is_some());
+            self.ignored = self.ignored.map(|count| count.saturating_add(is_ignored));
             return result;
         }
         self.stop_listening(id);
         let Counted(wait) = self.all.get_mut(&id)?;
         (wait.is_shielded, wait.address) = (is_shielded, address);
+        if wait.is_stoppable && matches!(granted, Some((_, Source::Repetition(_)))) {
+            wait.late = Some(Source::Cancellation);
+        }
         self.listen(id, waker.clone());
         None
     }

@@ -305,3 +305,13 @@ fn function_forgets_an_event_that_was_rejected() {
         assert_eq!((host.output().await, host.calls.inputs()), (Ok(vec![3]), vec![3]));
     });
 }
+
+#[test]
+fn simulation_accepts_any_order_of_an_unbiased_select() {
+    let sim = Sim::new(|node, _: &World| app(node, &Calls::default()));
+    passes(sim.nodes(1).shards(1), 1, async |world: World| {
+        for key in 0..8 {
+            world.entity::<Run<Racer>>(key.to_string()).start(Racer(false)).await.unwrap();
+        }
+    });
+}

@@ -84,6 +84,23 @@ fn tree_is_terminated_after_its_quarantined_root_was() {
 }
 
 #[test]
+fn tree_includes_the_children_of_a_terminated_child() {
+    deploy(async |flow, depth| {
+        if depth < 2 {
+            _ = flow.child(&format!("{}.", flow.key()), Job(depth + 1)).await;
+        }
+        wait(flow).await
+    });
+    on_host(async |host| {
+        host.send(Start(Job(0))).await;
+        assert!(host.change("1.", WorkflowChange::Terminate).await);
+        assert_eq!(host.status("1..").await, WorkflowStatus::Running);
+        assert!(host.change("1", WorkflowChange::TerminateTree).await);
+        assert!(matches!(host.status("1..").await, WorkflowStatus::Terminated(_)));
+    });
+}
+
+#[test]
 fn call_with_a_policy_ends_with_a_cancellation_and_with_its_run() {
     deploy(async |flow, input| {
         let call = flow.with_close_policy(ClosePolicy::Cancel).call(Work(0));
@@ -138,23 +155,28 @@ fn simulation_passes_although_a_run_that_it_addressed_is_erased() {
 
 #[test]
 fn loop_that_ignores_its_cancellation_is_slowed_and_reported() {
-    deploy(async |flow, continues| {
+    deploy(async |flow, mode| {
         loop {
-            _ = flow.sleep(DAY).await;
+            match mode {
+                0 | 1 => _ = flow.sleep(DAY).await,
+                2 => _ = flow.child(&flow.now().0.to_string(), Job(9)).await,
+                3 => _ = flow.with_close_policy(ClosePolicy::Cancel).call(Work(0)).await,
+                _ => return wait(flow).await,
+            }
             flow.call(charge(1)).await?;
-            if continues > 0 {
-                return flow.continue_as_new(Job(1)).await;
+            if mode > 0 {
+                return flow.continue_as_new(Job(mode)).await;
             }
         }
     });
-    for continues in [0, 1] {
+    for mode in 0..4 {
         on_host(async |mut host| {
-            host.send(Start(Job(continues))).await;
+            host.send(Start(Job(mode))).await;
             host.send(Cancel).await;
             sleep(secs(10)).await;
             host.crash().await;
             sleep(secs(10)).await;
-            let calls = host.calls.inputs().len();
+            let calls = host.calls.inputs().into_iter().filter(|it| *it == 1).count();
             assert!((110..125).contains(&calls), "{calls}");
             let mut all = host.node.metrics().into_iter();
             let slowed = all

@@ -77,7 +77,7 @@ impl Workflow for Branch {
                     all.rotation += 500;
                     all.rotation
                 });
-                let step = |it| match it % 100 {
+                let step = |it| match it % 50 {
                     0 => flow.call(Fetch(it as usize)).map(drop).left_future(),
                     _ => flow.sleep_until(duractor::Timestamp(it)).map(drop).right_future(),
                 };

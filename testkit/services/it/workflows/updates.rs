@@ -80,6 +80,23 @@ fn update_without_a_reply_says_whether_it_was_taken() {
 }
 
 #[test]
+fn waiting_updates_leave_room_for_other_commands_and_fail_with_a_deletion() {
+    on_host(async |host| {
+        let (run, mut updates) = (cart(&host), Vec::new());
+        for _ in 0..11 {
+            let update = |_| run.update(AddItem(1)).timeout(DAY).into_future();
+            updates.extend((0..100).map(update));
+            sleep(millis(100)).await;
+        }
+        assert_eq!(run.status().await.unwrap(), WorkflowStatus::NotStarted);
+        run.delete().await.unwrap();
+        for update in join_all(updates).await {
+            assert_eq!(update.unwrap_err().rejected(), Some(UpdateError::Unanswered));
+        }
+    });
+}
+
+#[test]
 fn updates_survive_failovers() {
     let sim = Sim::new(|node, _: &World| app(node, &Calls::default()));
     passes(sim.nodes(3).shards(1), 1, async |world: World| {

@@ -186,7 +186,9 @@ async fn terminate_workflow_tree(
         true => format!("terminated {id}"),
         false => format!("{id} is not running"),
     };
-    Ok(Json(Done { message: format!("{done}; its descendants are being terminated") }))
+    Ok(Json(Done {
+        message: format!("{done}; any descendants that it still has are being terminated"),
+    }))
 }
 
 async fn change(
