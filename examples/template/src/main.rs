@@ -22,7 +22,8 @@ use crate::counter::{Counter, CounterCommands};
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let filter = duractor_admin::log_filter("info,openraft=error,openraft::raft=off,ractor_cluster=error");
+    let filter =
+        duractor_admin::log_filter("info,openraft=error,openraft::raft=off,ractor_cluster=error");
     let log = fmt::layer().and_then(duractor_admin::log_recorder()).with_filter(filter);
     tracing_subscriber::registry().with(log).init();
     if let Err(error) = serve().await {
