@@ -78,6 +78,7 @@
 //! | follow one entity as it changes | [`EntityRef::watch`] | [`watch`] |
 //! | list entities, or read stored events and past states | [`Node::keys`], [`EventQuery`] | [`query`] |
 //! | build a read model | [`NodeBuilder::projection`] | [`projection`] |
+//! | read commands from a broker, or publish events to one | [`NodeBuilder::source`] | [`broker`] |
 //! | run one task, or a fixed number, across the cluster | [`NodeBuilder::singleton`], [`NodeBuilder::workers`] | [`coordination`] |
 //! | run a task on a schedule, or only on the leader | [`NodeBuilder::scheduled`], [`NodeBuilder::leader_handler`] | [`coordination`] |
 //! | use distributed locks | [`Node::lock`] | [`coordination`] |
@@ -105,6 +106,7 @@
 //! | serve the admin API, the dashboard and Prometheus metrics | `duractor-admin` |
 //! | serve entities over HTTP | `duractor-gateway` |
 //! | keep read models in redb, PostgreSQL or Valkey | `duractor-sinks` |
+//! | connect to Kafka or NATS JetStream | `duractor-brokers` |
 //! | back up to object storage | `duractor-backup` |
 //! | store the events in PostgreSQL | `duractor-postgres` |
 //!
@@ -166,7 +168,7 @@ pub use net::link;
 pub use node::{Node, NodeBuilder};
 pub use runtime::{entity_ref::EntityRef, error::NodeError};
 pub use services::{
-    activity, actor, erasure, export, inspect, restore, site, store, watch, workflow,
+    activity, actor, broker, erasure, export, inspect, restore, site, store, watch, workflow,
 };
 
 /// Sending commands from a process that is not a member of the cluster.

@@ -6,6 +6,7 @@
 //!
 //! [`payment`] is the activity through which an order charges a card. [`listing`] queries orders
 //! through a read model, and [`feed`] streams their events. `gateway` serves generated clients.
+//! With the feature `kafka` or `nats`, `brokers` reads deposits and publishes the accounts' events.
 //!
 //! [`checkout`] is a saga over several entities: a customer's [`account`], the order and the
 //! [`depot`]. It ends with a notice in the [`outbox`], which a cluster singleton sends to an
@@ -16,6 +17,8 @@
 //! call.
 
 pub mod account;
+#[cfg(any(feature = "kafka", feature = "nats"))]
+mod brokers;
 pub mod certs;
 pub mod checkout;
 pub mod control;

@@ -96,6 +96,9 @@ pub struct Outside {
     shutdown_delay: Duration,
     #[command(flatten)]
     reporting: reporting::Options,
+    #[cfg(any(feature = "kafka", feature = "nats"))]
+    #[command(flatten)]
+    brokers: crate::brokers::Options,
 }
 
 fn peer(text: &str) -> Result<(u32, SocketAddr), String> {
@@ -254,6 +257,8 @@ pub async fn serve_configured(
         Mode::Member | Mode::Bootstrap => Node::builder(data),
     };
     let builder = listing::register(builder, &model);
+    #[cfg(any(feature = "kafka", feature = "nats"))]
+    let builder = outside.brokers.add(builder, config.clone())?;
     let restorer = if mode == Mode::Standalone { None } else { admin.restorer()? };
     let start = async {
         if mode == Mode::Standalone {

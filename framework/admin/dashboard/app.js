@@ -3,7 +3,7 @@
 const PAGES = new Map(Object.entries({
   overview: overviewPage, top: topPage, machines: machinesPage, shards: shardsPage, entities: entitiesPage,
   workflows: workflowsPage, events: eventsPage, problems: problemsPage, projections: projectionsPage,
-  tenants: tenantsPage, backups: backupsPage, encryption: encryptionPage, audit: auditPage,
+  sources: sourcesPage, tenants: tenantsPage, backups: backupsPage, encryption: encryptionPage, audit: auditPage,
 }));
 /** The pages of a user who is limited to a tenant. */
 const TENANT_PAGES = new Map(Object.entries({ entities: entitiesPage, workflows: workflowsPage, tenants: tenantsPage }));

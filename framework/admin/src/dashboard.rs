@@ -28,6 +28,7 @@ const SCRIPT: &str = concat!(
     include_str!("../dashboard/query.js"),
     include_str!("../dashboard/problems.js"),
     include_str!("../dashboard/projections.js"),
+    include_str!("../dashboard/sources.js"),
     include_str!("../dashboard/tenants.js"),
     include_str!("../dashboard/backups.js"),
     include_str!("../dashboard/encryption.js"),

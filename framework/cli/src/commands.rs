@@ -30,6 +30,7 @@ use crate::{
         operations::RebalanceCommand,
         paging::Paging,
         projections::ProjectionsCommand,
+        sources::SourcesCommand,
         query::Query,
         site::SiteCommand,
         stuck::{CallsCommand, DeliveriesCommand, QuarantineCommand},
@@ -312,6 +313,12 @@ enum ApiCommand {
         #[command(subcommand)]
         command: Option<ProjectionsCommand>,
     },
+    /// Show, pause, resume or move the sources that read a broker, and handle their dead letters
+    #[command(alias = "source")]
+    Sources {
+        #[command(subcommand)]
+        command: Option<SourcesCommand>,
+    },
     /// List quarantined entities, or clear a quarantine
     Quarantine {
         #[command(subcommand)]
@@ -451,6 +458,7 @@ impl ApiCommand {
             Self::Tenants { command } => remote.tenants(command).await,
             Self::Erasures { limit } => remote.erasures(limit).await,
             Self::Projections { command } => remote.projections(command).await,
+            Self::Sources { command } => remote.sources(command).await,
             Self::Quarantine { command } => remote.quarantine(command).await,
             Self::Calls { command } => remote.calls(command).await,
             Self::Workflows { command } => remote.workflows(command).await,

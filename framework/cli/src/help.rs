@@ -12,7 +12,7 @@ const GROUPS: [(&str, &str); 10] = [
     ),
     ("Maintain nodes", "drain drain-status decommission resume remove confirm-move"),
     ("Place shards", "transfer rebalance replication split"),
-    ("Inspect and manage data", "entities query projections tenants erasures quarantine"),
+    ("Inspect and manage data", "entities query projections sources tenants erasures quarantine"),
     ("Inspect pending work", "deliveries calls workflows locks singletons schedules transactions"),
     ("Back up and move data", "backup restore tier work export import site migrate"),
     ("Manage access and keys", "certs token whoami audit encryption"),

@@ -509,6 +509,22 @@ pub const KEYS: &[Key] = &[
     key("site.tls_ca", "", Path, "PEM file with the CA of the other sites' admin servers"),
     key("site.tls_cert", "", Path, "PEM file with the client certificate for the other sites"),
     key("site.tls_key", "", Path, "PEM file with that certificate's private key"),
+    key("kafka.servers", "", Addresses, "Kafka brokers to contact first"),
+    key("kafka.tls", "false", Switch, "Use TLS for Kafka; kafka.ca and kafka.cert imply this"),
+    key("kafka.ca", "", Path, "CA of the Kafka brokers' certificates, instead of the system's"),
+    key("kafka.cert", "", Path, "Client certificate for mutual TLS with Kafka"),
+    key("kafka.key", "", Path, "Private key of kafka.cert"),
+    key("kafka.mechanism", "SCRAM-SHA-512", Name, "SASL mechanism: SCRAM-SHA-512, SCRAM-SHA-256 or PLAIN"),
+    key("kafka.username", "", Path, "SASL user name"),
+    key("kafka.password", "", Path, "SASL password"),
+    key("kafka.properties_file", "", Path, "File with further librdkafka settings, as NAME=VALUE lines"),
+    key("nats.url", "", Path, "URLs of NATS servers, separated by commas"),
+    key("nats.ca", "", Path, "CA of the NATS servers' certificates, instead of the system's"),
+    key("nats.cert", "", Path, "Client certificate for mutual TLS with NATS"),
+    key("nats.key", "", Path, "Private key of nats.cert"),
+    key("nats.username", "", Path, "NATS user name"),
+    key("nats.password", "", Path, "Password of nats.username, or a token without it"),
+    key("nats.credentials_file", "", Path, "NATS .creds file, or a file with an NKey seed"),
 ];
 
 impl Key {
@@ -533,7 +549,7 @@ impl Key {
     /// Returns whether the key's value is never shown.
     #[must_use]
     pub fn is_secret(&self) -> bool {
-        matches!(self.kind(), Kind::Token | Kind::Url | Kind::Database | Kind::Command)
+        matches!(self.kind(), Kind::Token | Kind::Url | Kind::Database | Kind::Command | Kind::Password)
     }
 
     /// Returns a description of the allowed values.
@@ -549,7 +565,7 @@ impl Key {
             (Kind::NodeNumbers, _) => "a list of node numbers".into(),
             (Kind::TenantLimits, _) => "a list of TENANT=COMMANDS_PER_SECOND".into(),
             (Kind::SitePeers, _) => "a list of SITE=URL".into(),
-            (Kind::Text, _) => "any text".into(),
+            (Kind::Text | Kind::Password, _) => "any text".into(),
             (Kind::Fingerprints, _) => "a list of SHA-256 fingerprints".into(),
             (Kind::Token, _) => "printable ASCII characters without spaces, or empty".into(),
             (Kind::Url, _) => "an HTTP or HTTPS URL, or empty".into(),

@@ -32,6 +32,8 @@ pub(super) enum Kind {
     SitePeers,
     /// Any text.
     Text,
+    /// Any secret text.
+    Password,
 }
 
 impl Kind {
@@ -56,7 +58,8 @@ impl Kind {
             "journal.url" => Self::Database,
             "backup.url" | "site.backup_url" | "tier.url" | "witness.url" => Self::Location,
             "site.peers" => Self::SitePeers,
-            "site.address" => Self::Text,
+            "site.address" | "kafka.username" | "nats.username" => Self::Text,
+            "kafka.password" | "nats.password" | "nats.url" => Self::Password,
             _ if is_number => {
                 let unit = UNITS.iter().find(|(suffix, _)| name.ends_with(suffix));
                 Self::Quantity(unit.map_or(Unit::Count, |(_, unit)| *unit))

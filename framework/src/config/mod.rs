@@ -28,6 +28,7 @@
 mod admin;
 pub mod backend;
 mod backup;
+mod broker;
 mod check;
 mod defaults;
 mod encryption;
@@ -63,6 +64,7 @@ pub mod witness;
 
 pub use admin::{AdminSection, Secret};
 pub use backup::BackupSection;
+pub use broker::{KafkaSection, NatsSection};
 pub use encryption::{EncryptionSection, LogCompression};
 pub use erasure::ErasureSection;
 pub use error::{ConfigError, Problem};

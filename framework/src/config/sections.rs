@@ -12,6 +12,7 @@ use super::{
     backup::BackupSection,
     encryption::{EncryptionSection, LogCompression},
     erasure::ErasureSection,
+    broker::{KafkaSection, NatsSection},
     error::{ConfigError, Problem, redact},
     journal::JournalSection,
     keys::{KEYS, Key},
@@ -106,6 +107,12 @@ pub struct Config {
     /// Settings of the node's memory and threads.
     #[serde(default)]
     pub runtime: RuntimeSection,
+    /// Settings of the Kafka client.
+    #[serde(default)]
+    pub kafka: KafkaSection,
+    /// Settings of the NATS client.
+    #[serde(default)]
+    pub nats: NatsSection,
 }
 
 fn default_state_replicas() -> u16 {
@@ -434,6 +441,9 @@ impl Config {
         tree["encryption"]["key_command"] = self.encryption.key_command.expose().into();
         tree["site"]["token"] = self.site.token.expose().into();
         tree["journal"]["url"] = self.journal.url.expose().into();
+        tree["kafka"]["password"] = self.kafka.password.expose().into();
+        tree["nats"]["url"] = self.nats.url.expose().into();
+        tree["nats"]["password"] = self.nats.password.expose().into();
         for (name, secret) in self.admin.secrets() {
             tree["admin"][name] = secret.expose().into();
         }

@@ -1,4 +1,4 @@
-//! The methods for operating projections and for reading your own writes.
+//! The methods for operating projections and sources, and for reading your own writes.
 
 use duractor_journal::EntityId;
 
@@ -7,7 +7,7 @@ use crate::{
     codec::command::Command,
     entity::{effect::Handle, error::AskError},
     runtime::entity_ref::Ask,
-    services::projection::{ConsistencyToken, Projections, token::token_of},
+    services::{broker::Sources, projection::{ConsistencyToken, Projections, token::token_of}},
 };
 
 impl Node {
@@ -15,6 +15,12 @@ impl Node {
     #[must_use]
     pub fn projections(&self) -> Projections {
         Projections::new(self.shared.clone(), self.cluster.clone())
+    }
+
+    /// Returns a handle for inspecting and operating the [sources](crate::broker::Source).
+    #[must_use]
+    pub fn sources(&self) -> Sources {
+        Sources(self.shared.clone())
     }
 
     /// Returns a token for everything that an entity has committed so far, for example in a

@@ -209,7 +209,7 @@ async fn previous_reply(
     match inspect_system_state(kind, id, judge).await? {
         DedupResult::Repeat(reply) => Ok(Some(reply.unwrap_or_default())),
         DedupResult::TooLate => Err(AskError::Forgotten { entity: id.clone() }),
-        DedupResult::New => Ok(None),
+        DedupResult::New | DedupResult::TooEarly => Ok(None),
     }
 }
 

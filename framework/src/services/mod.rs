@@ -7,6 +7,7 @@ pub mod activity;
 pub mod actor;
 pub(crate) mod backup;
 pub(crate) mod batch;
+pub mod broker;
 pub(crate) mod coordination;
 pub mod erasure;
 pub(crate) mod erasure_notice;
@@ -58,6 +59,7 @@ pub(crate) fn all() -> Services {
         Box::new(tier::TierService),
         Box::<activity::ActivityService>::default(),
         Box::new(workflow::WorkflowService),
+        Box::<broker::BrokerService>::default(),
         #[cfg(test)]
         Box::<toy::ToyService>::default(),
     ])

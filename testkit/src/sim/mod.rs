@@ -88,7 +88,7 @@
 //! | `world`, `ask` | a run's nodes and the test's controls; sending commands |
 //! | `transaction` | transactions over several entities |
 //! | `disks`, `nemesis` | disk faults; random fault injection |
-//! | `outside`, `mock` | external systems; faults of activities |
+//! | `outside`, `mock`, `broker` | external systems; faults of activities; a message broker |
 //! | `skip`, `upgrade` | skipping idle time; rolling upgrades |
 //! | `settle`, `formed` | the final checks; the initial cluster state |
 //! | `workflows` | the final check that no workflow is quarantined |
@@ -102,6 +102,7 @@ mod archivers;
 mod ask;
 #[cfg(feature = "backup")]
 mod backup;
+mod broker;
 mod builder;
 mod disks;
 mod excerpt;
@@ -131,6 +132,7 @@ pub use duractor_testkit_derive::sim_test;
 pub use self::backup::SimBackup;
 pub use self::{
     ask::SimEntity,
+    broker::SimBroker,
     builder::{Passes, Sim},
     fault::{Fault, InjectedFault},
     nemesis::Nemesis,

@@ -187,6 +187,8 @@ impl Answer for GetView {
         problems.extend(quarantine_problem(&node));
         let projections = node.projections().local_problems().into_iter();
         problems.extend(projections.map(|problem| problem + "; see `duractor projections`"));
+        let sources = node.sources().local_problems().into_iter();
+        problems.extend(sources.map(|problem| problem + "; see `duractor sources`"));
         if let overdue @ 1.. = node.local_overdue_erasures() {
             problems.push(format!("erasures are overdue: {overdue}; see `duractor erasures`"));
         }

@@ -19,6 +19,7 @@ pub(crate) mod projections;
 pub(crate) mod query;
 mod services;
 pub(crate) mod site;
+pub(crate) mod sources;
 mod stats;
 mod status;
 pub(crate) mod stuck;

@@ -41,6 +41,10 @@ impl StateMachine {
                 envelope.repeat(reply);
                 return Some(ReplyKind::Repeat);
             }
+            DedupResult::TooEarly => {
+                envelope.reject(AskError::Busy { entity: self.context.entity.clone(), waiting: 1 });
+                return Some(ReplyKind::Read);
+            }
             DedupResult::TooLate => {
                 let entity = self.context.entity.clone();
                 envelope.reject(AskError::Forgotten { entity });

@@ -6,6 +6,9 @@
 //! numbers increase with time for all senders alike, so a delivery created after everything that
 //! was evicted is new. If no sender can be evicted yet, the table grows, because a delivery must
 //! not wait for capacity.
+//!
+//! The partitions of a broker are senders too. They are few, and their numbers say nothing about
+//! time, so they are never evicted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,6 +26,10 @@ const QUIET_MS: u64 = 2 * 60 * 60 * 1000;
 /// How long a reply is kept. The receiver never learns that the sender has handled it, and a later
 /// duplicate finds it in the journal.
 const REPLY_AGE_MS: u64 = 24 * 60 * 60 * 1000;
+
+/// The kind of the senders that stand for a broker's partitions. Such a sender has a reply only if
+/// its newest record was abandoned.
+pub(crate) const SOURCE_KIND: &str = "duractor.source";
 
 /// The newest delivery from one sender. This type is stored, so its fields must stay in this order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +49,8 @@ pub(crate) enum DedupResult {
     Repeat(Option<Bytes>),
     /// It is no longer known whether the delivery was executed.
     TooLate,
+    /// The record must wait for its predecessor.
+    TooEarly,
 }
 
 /// The known senders.
@@ -59,8 +68,9 @@ pub(crate) struct Inbox {
 impl Inbox {
     pub(super) fn new(senders: Vec<(EntityId, LastDelivery)>, forgotten: Timestamp) -> Self {
         let senders: BTreeMap<_, _> = senders.into_iter().collect();
-        let by_age = senders.iter().map(|(id, last)| (last.at, id.clone())).collect();
-        let replied = senders.iter().filter(|(_, last)| last.reply.is_some());
+        let entities = || senders.iter().filter(|(id, _)| id.kind() != SOURCE_KIND);
+        let by_age = entities().map(|(id, last)| (last.at, id.clone())).collect();
+        let replied = entities().filter(|(_, last)| last.reply.is_some());
         let replied = replied.map(|(id, last)| (last.at, id.clone())).collect();
         Self { senders, by_age, replied, forgotten }
     }
@@ -95,12 +105,26 @@ impl Inbox {
         }
     }
 
+    /// Classifies a broker's record, which must follow the one numbered `after` unless that is 0.
+    pub(crate) fn classify_record(&self, from: &EntityId, number: u64, after: u64) -> DedupResult {
+        match self.senders.get(from).filter(|_| !planted!(RecordRepeated)) {
+            Some(last) if number == last.number => DedupResult::Repeat(last.reply.clone()),
+            Some(last) if number < last.number => DedupResult::Repeat(None),
+            Some(last) if last.number >= after && last.reply.is_none() => DedupResult::New,
+            _ if after == 0 || planted!(RecordOvertakes) => DedupResult::New,
+            _ => DedupResult::TooEarly,
+        }
+    }
+
     /// Returns whether the sender that has been quiet longest may be evicted.
     fn can_evict(&self, now: Timestamp) -> bool {
         self.by_age.first().is_some_and(|(at, _)| at.0.saturating_add(QUIET_MS) < now.0)
     }
 
     pub(super) fn add(&mut self, from: EntityId, last: LastDelivery, settings: &EntitySettings) {
+        if from.kind() == SOURCE_KIND {
+            return drop(self.senders.insert(from, last));
+        }
         if let Some(before) = self.senders.get(&from) {
             let key = (before.at, from.clone());
             self.by_age.remove(&key);

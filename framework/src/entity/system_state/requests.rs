@@ -9,7 +9,7 @@ use duractor_journal::{EntityId, Timestamp};
 use super::{
     AssignedNumbers, Call, Reserved, SystemState, Then,
     activities::{CallFilter, CallKey, FailedAttempt, Stop, Waiter},
-    inbox::DedupResult,
+    inbox::{DedupResult, Inbox},
     outbox::floor,
     reminders::Reminders,
 };
@@ -66,6 +66,8 @@ pub(crate) enum When {
 pub(crate) enum Origin {
     /// A delivery from another entity.
     Delivery { from: EntityId, number: u64, since: Timestamp, wants_reply: bool },
+    /// A broker's record, which must follow the one numbered `after` unless that is 0.
+    Record { from: EntityId, number: u64, after: u64 },
     /// The outcome of one of the entity's own deliveries.
     Outcome { number: u64, given_up: Option<String> },
     /// A reminder that is due.
@@ -114,6 +116,10 @@ impl SystemState {
             Origin::Delivery { from, number, .. } => {
                 let known = self.inbox().map(|it| it.classify(from, *number));
                 return known.unwrap_or(DedupResult::New);
+            }
+            Origin::Record { from, number, after } => {
+                let empty = Inbox::default();
+                return self.inbox().unwrap_or(&empty).classify_record(from, *number, *after);
             }
             Origin::Outcome { number, .. } => {
                 self.outbox().is_some_and(|outbox| outbox.pending().contains_key(number))
@@ -235,7 +241,7 @@ impl Origin {
     /// is the command's reply.
     pub(crate) fn completion_event(&self, reply: Option<Bytes>) -> Reserved {
         match self {
-            Origin::Delivery { from, number, .. } => {
+            Origin::Delivery { from, number, .. } | Origin::Record { from, number, .. } => {
                 Reserved::Received { from: from.clone(), number: *number, reply }
             }
             Origin::Outcome { number, given_up: None } => Reserved::Delivered { number: *number },

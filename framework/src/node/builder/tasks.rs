@@ -1,7 +1,7 @@
-//! Builder methods that register singletons, schedules, workers, projections and leader-only
-//! handlers.
+//! Builder methods that register singletons, schedules, workers, projections, sources and
+//! leader-only handlers.
 
-use std::future::Future;
+use std::{future::Future, sync::Arc};
 
 use super::NodeBuilder;
 use crate::{
@@ -11,6 +11,7 @@ use crate::{
     runtime::error::NodeError,
     services::{
         activity::{ActivityError, ActivityService, ActivitySettings, Attempt},
+        broker::{self, BrokerService, Source},
         leader::{LeaderService, Leadership},
         projection::{Plan, Projection, ProjectionService, ProjectionSpec, Sink},
         schedule::{self, Occurrence, Schedule},
@@ -229,6 +230,15 @@ impl NodeBuilder {
     /// projection or version starts with the first stored event.
     pub fn project<V: Send + 'static, S: Sink<V>>(mut self, spec: ProjectionSpec<V, S>) -> Self {
         self.services.get_mut::<ProjectionService>().plans.push(Plan::new(spec));
+        self
+    }
+
+    /// Registers a [`Source`], whose workers turn a broker's records into commands. Register it on
+    /// every node. The node starts even if the broker is unreachable.
+    pub fn source(mut self, source: Source) -> Self {
+        let source = Arc::new(source);
+        self.singletons().extend(broker::workers(&source));
+        self.services.get_mut::<BrokerService>().sources.push(source);
         self
     }
 

@@ -29,7 +29,7 @@ impl Attempts {
         let (shared, limit) = (&mailbox.kind.shared, mailbox.kind.settings().delivery_attempts);
         self.rejected += 1;
         let work = match origin {
-            Origin::Delivery { number, .. } => (*number, 0),
+            Origin::Delivery { number, .. } | Origin::Record { number, .. } => (*number, 0),
             Origin::Outcome { number, .. } => (*number, 1),
             Origin::Reminder { id, .. } => (*id, 2),
             Origin::Activity { number, .. } => (*number, 3),

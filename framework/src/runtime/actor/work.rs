@@ -360,7 +360,7 @@ async fn abandon(mailbox: &Arc<Mailbox>, origin: Origin, reason: &str) -> WorkOu
     let origin = match origin {
         Origin::Outcome { number, .. } => Origin::Outcome { number, given_up },
         Origin::Reminder { id, .. } => Origin::Reminder { id, given_up },
-        other @ (Origin::Delivery { .. } | Origin::Activity { .. }) => other,
+        other => other,
     };
     record_completion(mailbox, origin).await;
     WorkOutcome::Abandoned

@@ -69,6 +69,14 @@ names! {
     RECOVERY_DURATION = "duractor_recovery_duration_seconds":
         "Time to load an entity into memory.";
 
+    SOURCE_LAG = "duractor_source_lag_records":
+        "Offsets between the position and the end, in the partitions that this node reads.";
+    SOURCE_RECORDS = "duractor_source_records_total": "Records that this node has handled, by outcome.";
+    SOURCE_DEAD_LETTERS = "duractor_source_dead_letters":
+        "Dead letters in the partitions that this node reads.";
+    SOURCE_FAILING = "duractor_source_failing":
+        "1 if the source cannot read a partition, or a record is stuck.";
+    SOURCE_PAUSED = "duractor_source_paused": "1 if an operator has paused the source.";
     PROJECTION_LAG = "duractor_projection_lag_seconds":
         "Age of the oldest event that a projection's workers on this node have not applied.";
     PROJECTION_LAG_EVENTS = "duractor_projection_lag_events": "Events that they have not applied.";

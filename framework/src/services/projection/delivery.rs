@@ -146,7 +146,7 @@ impl Session<'_> {
     /// Withholds a record and the later ones of its entity.
     async fn park(&mut self, record: &EventRecord, error: &BoxError) -> Result<(), BoxError> {
         let EventRecord { entity, seq, position, .. } = record;
-        let mut text = mask_key(&error.to_string(), entity.local_key());
+        let mut text = mask_key(&error.to_string(), entity.local_key(), KEY_PLACEHOLDER);
         text.truncate(text.floor_char_boundary(MAX_ERROR_BYTES));
         let after = before(*position);
         let replay_through = self.handled.lock().await.of(entity);
@@ -231,13 +231,13 @@ fn before(position: Position) -> Position {
 }
 
 /// Replaces the occurrences of a key that are not part of a longer word.
-fn mask_key(text: &str, key: &str) -> String {
+pub(crate) fn mask_key(text: &str, key: &str, placeholder: &str) -> String {
     let mut masked = String::new();
     let mut copied = 0;
     for (at, _) in text.match_indices(key) {
         let around = [text[..at].chars().next_back(), text[at + key.len()..].chars().next()];
         if !around.into_iter().flatten().any(char::is_alphanumeric) {
-            masked.extend([&text[copied..at], KEY_PLACEHOLDER]);
+            masked.extend([&text[copied..at], placeholder]);
             copied = at + key.len();
         }
     }

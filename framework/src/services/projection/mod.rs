@@ -56,6 +56,7 @@ pub use status::{DeadLetter, ProjectionPhase, ProjectionStatus, WorkerStatus};
 pub use token::{ConsistencyToken, InvalidToken};
 
 pub(crate) use super::query::progress::Cursors;
+pub(crate) use delivery::mask_key;
 pub(crate) use parked::Queues;
 pub(crate) use plan::Plan;
 

@@ -34,6 +34,7 @@ use crate::{
     runtime::node_context::NodeContext,
     runtime::wakeups::WakeupIndex,
     services::{
+        broker::SourceProgress,
         coordination::{Barriers, Leases, Locks, Permits, Semaphores},
         projection::Cursors,
         schedule::Schedules,
@@ -53,6 +54,7 @@ static BUILT_IN: LazyLock<Catalog> = LazyLock::new(|| {
         shapes::of::<Permits<Locks>>,
         shapes::of::<Permits<Semaphores>>,
         shapes::of::<Schedules>,
+        shapes::of::<SourceProgress>,
         shapes::of::<WakeupIndex>,
     ];
     let streams = [

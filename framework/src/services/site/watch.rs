@@ -25,13 +25,14 @@ use crate::{
 };
 
 /// The framework's kinds that belong to the application's data and not to one cluster.
-const SHARED_KINDS: [&str; 6] = [
+const SHARED_KINDS: [&str; 7] = [
     COORDINATOR,
     "duractor.lock",
     "duractor.semaphore",
     "duractor.barrier",
     "duractor.leases",
     "duractor.schedule",
+    "duractor.source",
 ];
 
 pub(super) const NO_HOOKS: &str = "this node has other sites in its settings, but does not run \

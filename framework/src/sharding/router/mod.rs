@@ -343,16 +343,9 @@ impl Router {
             metadata: if has_metadata { options.metadata.clone() } else { Metadata::new() },
         };
         let unavailable = |reason: String| AskError::Unavailable { shard, reason };
-        let frame = match options.origin.as_deref() {
-            Some(Origin::Delivery { from, number, since, wants_reply }) => {
-                let kind = from.kind().to_owned();
-                let key = from.key().to_owned();
-                let number = *number;
-                let since = since.0;
-                let wants_reply = *wants_reply;
-                Frame::Deliver { ask, sender: Sender { kind, key, number, since, wants_reply } }
-            }
-            _ => Frame::Ask(ask),
+        let frame = match options.origin.as_deref().and_then(Sender::of) {
+            Some(sender) => Frame::Deliver { ask, sender },
+            None => Frame::Ask(ask),
         };
         let frame = frame.encode().map_err(unavailable)?;
         // Fire-and-forget commands must arrive in order, so they all use one lane.

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     codec::CodecError,
-    entity::{error::AskError, full_outbox::outbox_in, metadata::Metadata, system_state::Origin},
+    entity::{error::AskError, full_outbox::outbox_in, metadata::Metadata, system_state::{Origin, inbox::SOURCE_KIND}},
     net::framing::{Rejection, open, pack, short, unpack},
 };
 
@@ -97,7 +97,8 @@ pub(super) struct Sender {
     pub(super) kind: String,
     pub(super) key: String,
     pub(super) number: u64,
-    /// When the delivery was created, in milliseconds since the Unix epoch.
+    /// When the delivery was created, in milliseconds since the Unix epoch. For a broker's record,
+    /// this is the number of the record that it must follow.
     pub(super) since: u64,
     pub(super) wants_reply: bool,
 }
@@ -274,7 +275,21 @@ impl Sender {
     pub(super) fn origin(self) -> Result<Origin, String> {
         let Self { kind, key, number, since, wants_reply } = self;
         let from = EntityId::from_stored(&kind, &key).map_err(|error| error.to_string())?;
-        Ok(Origin::Delivery { from, number, since: Timestamp(since), wants_reply })
+        Ok(match kind == SOURCE_KIND {
+            true => Origin::Record { from, number, after: since },
+            false => Origin::Delivery { from, number, since: Timestamp(since), wants_reply },
+        })
+    }
+
+    /// Returns the sender of a delivery or a record.
+    pub(super) fn of(origin: &Origin) -> Option<Self> {
+        let (from, number, since, wants_reply) = match origin {
+            Origin::Delivery { from, number, since, wants_reply } => (from, *number, since.0, *wants_reply),
+            Origin::Record { from, number, after } => (from, *number, *after, false),
+            _ => return None,
+        };
+        let (kind, key) = (from.kind().to_owned(), from.key().to_owned());
+        Some(Self { kind, key, number, since, wants_reply })
     }
 }
 

@@ -76,6 +76,8 @@ pub(crate) enum Entry {
     Answered(u64),
     /// Also starts a workflow, which adds `Answered`.
     Started(u64),
+    /// A broker's record has added it.
+    Consumed(u64),
 }
 
 #[derive(Event)]
@@ -216,7 +218,7 @@ impl<const KIND: usize> Handle<Read> for Diary<KIND> {
 }
 
 /// A diary with durable state. It sends nothing.
-struct Card(EntitySettings);
+pub(crate) struct Card(EntitySettings);
 
 impl DurableState for Card {
     const KIND: &'static str = KINDS[2];

@@ -128,6 +128,19 @@ impl Contents {
         Ok(undelivered)
     }
 
+    /// Returns a record that has not taken effect, given the numbers that were sent to each diary.
+    /// Fails if a diary has skipped or reordered one.
+    pub(crate) fn unconsumed(&self, records: &BTreeMap<usize, Vec<u64>>) -> Checked<Option<u64>> {
+        let mut missing = None;
+        for (diary, sent) in records.iter().filter(|it| !self.is_erased(*it.0)) {
+            let number = |it: &Entry| if let Entry::Consumed(it) = it { Some(*it) } else { None };
+            let found: Vec<_> = self.diaries[*diary].iter().flatten().filter_map(number).collect();
+            check_prefix(&format!("the records of diary {diary}"), &found, sent)?;
+            missing = missing.or(sent.get(found.len()).copied());
+        }
+        Ok(missing)
+    }
+
     /// Returns how many purses have each transfer.
     fn transfers(&self) -> BTreeMap<u64, usize> {
         let mut transfers = BTreeMap::new();
@@ -159,7 +172,7 @@ impl Contents {
     pub(crate) fn check_diaries(&self, original: &Self, is_paused: bool) -> Checked {
         let ordered = |entries: &[Entry]| -> Vec<Entry> {
             let is_ordered =
-                |it: &Entry| is_paused || !matches!(it, Entry::Took { .. } | Entry::Answered(_));
+                |it: &Entry| is_paused || !matches!(it, Entry::Took { .. } | Entry::Answered(_) | Entry::Consumed(_));
             entries.iter().copied().filter(is_ordered).collect()
         };
         for (diary, both) in self.diaries.iter().zip(&original.diaries).enumerate() {
@@ -204,7 +217,7 @@ impl History {
                 | Entry::Started(write)
                 | Entry::Sent { write, .. } => Write::Entry(write),
                 Entry::Joined(transfer) => Write::Transfer(transfer),
-                Entry::Took { .. } | Entry::Answered(_) => continue,
+                Entry::Took { .. } | Entry::Answered(_) | Entry::Consumed(_) => continue,
             };
             if self.writes.get(&write).is_none_or(|request| request.diary != Some(diary)) {
                 return violated(format!("A: diary {diary} has {entry:?} of another history"));

@@ -29,6 +29,7 @@ named_enum! {
         /// The machines themselves. Every seed has them, so they are in no pair.
         Nodes = "nodes",
         Witness = "witness",
+        Brokers = "brokers",
     }
     pub(crate) fn name;
     const ALL: &[Self];

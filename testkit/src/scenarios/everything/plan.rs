@@ -156,7 +156,7 @@ impl Plan {
 fn chance_of(name: Name, preset: Preset) -> f64 {
     match (preset, name) {
         (Preset::Everything, Name::Sites | Name::Splits | Name::Postgres | Name::Restores) => 0.3,
-        (Preset::Everything, Name::Encryption | Name::Tier) => 0.35,
+        (Preset::Everything, Name::Encryption | Name::Tier | Name::Brokers) => 0.35,
         (Preset::Everything, Name::Witness) => 0.12,
         (Preset::Everything, _) => 0.5,
         (_, Name::Transactions | Name::Deliveries) => 1.0,

@@ -69,6 +69,10 @@ bugs! {
         CopyContinuesBackups = "copy-continues-backups", plants backup::CopyContinuesBackups;
         /// A node shuts down without archiving its last writes.
         StopSkipsArchive = "stop-skips-archive", plants backup::StopSkipsArchive;
+        /// A source's checkpoint passes the records that are still in flight.
+        RecordSkipped = "record-skipped", plants node_defect::CheckpointSkipsPending;
+        /// An entity does not recognize a record that it has executed.
+        RecordRepeated = "record-repeated", plants node_defect::RecordRepeated;
     }
     const ALL: &[Self];
 }
@@ -95,6 +99,7 @@ impl Defect {
             Self::KeyPerAttempt => (&[Activities], "snapshots_removed"),
             Self::StepRepeated => (&[Name::Workflows], "snapshots_removed"),
             Self::ActorAskedAgain => (&[Name::Actors], "snapshots_removed"),
+            Self::RecordSkipped | Self::RecordRepeated => (&[Name::Brokers], "snapshots_removed"),
             Self::RepairUnwritten => (&[Backups], "snapshots_removed"),
             Self::TierUnverified => (&[Name::Tier], "snapshots_removed"),
             Self::ClaimsIgnored | Self::CopyOwnsObjects => (&[Name::Tier], "copy_with_tier_url"),
@@ -119,6 +124,9 @@ impl Defect {
         (plan.mistakes, plan.first_mistake) = (1, Some(mistake));
         if self == Self::StopSkipsArchive {
             plan.sizes = &[STANDALONE, 3];
+        }
+        if matches!(self, Self::RecordSkipped | Self::RecordRepeated) {
+            (plan.sizes, plan.fault_rate, plan.loads_ms) = (&[3], 0.1, vec![4_000]);
         }
         if self == Self::PauseOutlastsLapse {
             // Any change of the owner would end the pause.

@@ -9,6 +9,7 @@ mod kinds;
 mod projections;
 mod query;
 mod repair;
+mod sources;
 mod tenants;
 mod top;
 mod workflows;
@@ -36,6 +37,7 @@ pub(super) fn register(registry: &mut Registry) {
     projections::register(registry);
     query::register(registry);
     repair::register(registry);
+    sources::register(registry);
     tenants::register(registry);
     top::register(registry);
     workflows::register(registry);

@@ -3,6 +3,7 @@
 mod activities;
 mod actors;
 mod backups;
+mod brokers;
 mod deliveries;
 mod encryption;
 mod erasure;
@@ -25,7 +26,7 @@ mod witness;
 mod workflows;
 
 use super::{names::Name, run::Run, swarm::Feature};
-use crate::scenarios::prelude::*;
+use crate::{scenarios::prelude::*, sim::SimBroker};
 
 pub(crate) fn create(name: Name, run: &Arc<Run>, rng: &mut Rng) -> Arc<dyn Feature> {
     match name {
@@ -47,6 +48,7 @@ pub(crate) fn create(name: Name, run: &Arc<Run>, rng: &mut Rng) -> Arc<dyn Featu
         Name::Encryption => Arc::new(encryption::Encryption::new(run, rng)),
         Name::Tier => Arc::new(tier::Tier::new(run, rng)),
         Name::Nodes => Arc::new(nodes::Nodes),
+        Name::Brokers => Arc::new(brokers::Brokers(SimBroker::new(rng.next_u64()))),
         Name::Witness => Arc::new(witness::Witness::new(run, rng)),
     }
 }

@@ -154,6 +154,8 @@ pub(crate) struct State {
     /// When a client last gave up on a write.
     pub(crate) abandoned: Option<Instant>,
     last_write: u64,
+    /// The numbers of the records that a broker has for each diary.
+    pub(crate) records: BTreeMap<usize, Vec<u64>>,
     pub(crate) deferred: Vec<Deferred>,
 }
 
@@ -310,12 +312,16 @@ impl Swarm {
         }
     }
 
-    /// Reads a deployment's entities once every delivery has been applied.
+    /// Reads a deployment's entities once every delivery and record has been applied.
     pub(crate) async fn settled(&self, world: &World) -> Checked<Contents> {
         let attempt = async || {
             let read = self.read(world).await;
-            match read.and_then(|contents| Ok((contents.undelivered()?, contents))) {
-                Ok((Some(write), _)) => Err(format!("delivery {write} was not applied")),
+            let pending = |contents: &Contents| {
+                let record = contents.unconsumed(&self.state().records)?;
+                Ok(contents.undelivered()?.or(record.filter(|_| world.has(Name::Brokers))))
+            };
+            match read.and_then(|contents| Ok((pending(&contents)?, contents))) {
+                Ok((Some(write), _)) => Err(format!("delivery or record {write} was not applied")),
                 checked => Ok(checked.map(|(_, contents)| contents)),
             }
         };

@@ -1,0 +1,158 @@
+//! A source's workers, which divide its partitions by number, and run a reader for each.
+
+use std::sync::{Arc, Mutex};
+
+use futures_util::{FutureExt, future::join_all};
+use tokio::{
+    sync::{Notify, Semaphore},
+    time::sleep,
+};
+
+use super::{
+    client::in_time,
+    metrics::{LocalSources, Readings},
+    progress::{Attached, Checkpoint, Cursor, Order, Partition, View},
+    reader::{INTERVAL, RECONNECT, Reader},
+    receiver::{brief, sender_id},
+    source::Source,
+};
+use crate::{
+    entity::erased_effect::BoxError,
+    runtime::error::NodeError,
+    services::singleton::{Singleton, SingletonSpec, erased},
+    support::task::{AbortOnDrop, spawn},
+};
+
+/// The most records that one worker has in flight.
+const IN_FLIGHT: usize = 512;
+
+/// Returns the singletons that run a source.
+pub(crate) fn workers(source: &Arc<Source>) -> Vec<Result<SingletonSpec, NodeError>> {
+    let (name, count, source) = (format!("source-{}", source.name), source.readers, source.clone());
+    SingletonSpec::workers(&name, count as usize, erased(move |it| work(source.clone(), it)))
+}
+
+async fn work(source: Arc<Source>, worker: Singleton) -> Result<(), BoxError> {
+    worker.work_resumed().await;
+    let node = Attached { shared: worker.node()?, source };
+    let (source, index) = (&node.source, worker.index() as u32);
+    let shown = node.shared.state::<LocalSources>().show(&source.name);
+    let permits = Arc::new(Semaphore::new(IN_FLIGHT));
+    let (mut readers, mut known, mut backoff) = (Vec::new(), 0, RECONNECT);
+    while !worker.is_ending() {
+        let discovered = tokio::select! {
+            biased;
+            () = worker.ending() => break,
+            discovered = discover(&node, index, known) => discovered,
+        };
+        let error = discovered.as_ref().err().map(|it| brief(it.to_string()));
+        // One worker suffices to report what they all see.
+        if index == 0 {
+            if let Some(error) = error.as_ref().filter(|_| backoff.delay == RECONNECT.delay) {
+                tracing::warn!(source = source.name, error, "a source cannot reach its topic; retrying");
+            }
+            shown.update(|it| it.is_failing = error.is_some() && backoff.delay == backoff.max);
+            let _ = node.order(Some(Order::Fail(error)), Some(u32::MAX)).await;
+        }
+        let delay = match discovered {
+            // A topic loses partitions only if it is recreated.
+            Ok(count) if count < known => return Ok(()),
+            Ok(count) => {
+                for partition in (known..count).filter(|it| it % source.readers == index) {
+                    let read = read(node.clone(), worker.clone(), partition, permits.clone());
+                    let task = spawn(read.boxed());
+                    readers.push((AbortOnDrop::new(&task), task));
+                }
+                (known, backoff) = (count, RECONNECT);
+                5 * INTERVAL
+            }
+            Err(_) => backoff.advance(),
+        };
+        let _ = tokio::time::timeout(delay, worker.ending()).await;
+        if !worker.is_ending() && readers.iter().any(|it| it.0.is_finished()) {
+            return Err("the reader of a partition has failed".into());
+        }
+    }
+    join_all(readers.iter_mut().map(|it| &mut it.1)).await;
+    Ok(())
+}
+
+/// Returns the number of partitions, after storing where the new ones of this worker begin.
+async fn discover(node: &Attached, index: u32, known: u32) -> Result<u32, BoxError> {
+    let source = &node.source;
+    let count = in_time(source.broker.partitions(&source.topic)).await?;
+    if count <= known {
+        return Ok(count);
+    }
+    let mut view = node.order(None, None).await?;
+    loop {
+        // Only the partitions that the topic has at first skip their records, and begin together.
+        let is_skipping = source.starts_at_end && view.partitions.is_empty();
+        let mut partitions = Vec::new();
+        for at in (0..count).filter(|it| is_skipping || it % source.readers == index) {
+            if !view.partitions.contains_key(&at) {
+                let bounds = in_time(source.broker.bounds(&source.topic, at)).await?;
+                let next = if is_skipping { bounds.end } else { bounds.first };
+                let cursor = Cursor { next, last: None, topic_id: bounds.topic_id };
+                let checkpoint = Checkpoint { cursor, end: bounds.end, ..Checkpoint::default() };
+                let [sender, retry_sender] = [(); 2].map(|()| node.shared.env.entropy.next_u64());
+                partitions.push((at, Partition { sender, retry_sender, revision: 0, checkpoint }));
+            }
+        }
+        if partitions.is_empty() {
+            return Ok(count);
+        }
+        view = node.order(Some(Order::Begin { partitions, is_skipping }), None).await?;
+    }
+}
+
+/// Reads a partition whenever it is neither paused nor stopped, until the worker ends.
+async fn read(node: Attached, worker: Singleton, partition: u32, permits: Arc<Semaphore>) {
+    let (source, local) = (&node.source, node.shared.state::<LocalSources>());
+    let (shown, counters) = (local.show(&source.name), local.counters(&source.name));
+    let observe = |view: &View| {
+        let Some((Partition { checkpoint, .. }, letters)) = view.partitions.get(&partition) else { return };
+        source.broker.report(&source.name, &source.topic, partition, checkpoint.cursor.next);
+        let lag = checkpoint.end.saturating_sub(checkpoint.cursor.next);
+        let (is_failing, is_paused) = (checkpoint.error.is_some() || checkpoint.stuck.is_some(), view.is_paused);
+        shown.update(|it| *it = Readings { lag, letters: *letters, is_failing, is_paused });
+    };
+    let mut order = None;
+    while !worker.is_ending() {
+        let view = node.order(order.take(), Some(partition)).await.ok().inspect(observe);
+        let stored = view.and_then(|mut view| Some((view.partitions.remove(&partition)?.0, view)));
+        let idle = async {
+            sleep(INTERVAL).await;
+            in_time(source.broker.bounds(&source.topic, partition)).await.ok()
+        };
+        if let Some((stored, view)) = &stored
+            && !(view.is_paused || stored.checkpoint.is_stopped)
+            && let Ok(from) = sender_id(stored.sender)
+        {
+            let reader = Reader {
+                node: &node,
+                partition,
+                stored: stored.clone(),
+                from,
+                permits: &permits,
+                counters: &counters,
+                rejected: view.rejected.iter().copied().collect(),
+                window: Mutex::default(),
+                completed: Notify::new(),
+            };
+            reader.run(worker.ending(), &observe).await;
+            continue;
+        }
+        let bounds = tokio::select! {
+            biased;
+            () = worker.ending() => None,
+            bounds = idle => bounds,
+        };
+        // The lag grows meanwhile.
+        order = stored.zip(bounds).map(|((Partition { revision, mut checkpoint, .. }, _), bounds)| {
+            (checkpoint.end, checkpoint.stuck) = (bounds.end, None);
+            checkpoint.error.take_if(|_| !checkpoint.is_stopped);
+            Order::Reach { partition, revision, checkpoint }
+        });
+    }
+}
