@@ -26,8 +26,9 @@ pub(crate) struct Options {
 }
 
 fn connect(node: NodeBuilder, broker: impl Broker + Clone) -> NodeBuilder {
-    node.source(Source::json::<Accounts, Deposit>(broker.clone(), "deposits"))
-        .project(publish::<Accounts>(broker, "account-events"))
+    let deposits = Source::json::<Accounts, Deposit>(broker.clone(), "deposits");
+    let events = publish::<Accounts>(broker, "account-events");
+    node.source(deposits).project(events)
 }
 
 impl Options {

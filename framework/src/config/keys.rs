@@ -514,10 +514,20 @@ pub const KEYS: &[Key] = &[
     key("kafka.ca", "", Path, "CA of the Kafka brokers' certificates, instead of the system's"),
     key("kafka.cert", "", Path, "Client certificate for mutual TLS with Kafka"),
     key("kafka.key", "", Path, "Private key of kafka.cert"),
-    key("kafka.mechanism", "SCRAM-SHA-512", Name, "SASL mechanism: SCRAM-SHA-512, SCRAM-SHA-256 or PLAIN"),
+    key(
+        "kafka.mechanism",
+        "SCRAM-SHA-512",
+        Name,
+        "SASL mechanism: SCRAM-SHA-512, SCRAM-SHA-256 or PLAIN",
+    ),
     key("kafka.username", "", Path, "SASL user name"),
     key("kafka.password", "", Path, "SASL password"),
-    key("kafka.properties_file", "", Path, "File with further librdkafka settings, as NAME=VALUE lines"),
+    key(
+        "kafka.properties_file",
+        "",
+        Path,
+        "File with further librdkafka settings, as NAME=VALUE lines",
+    ),
     key("nats.url", "", Path, "URLs of NATS servers, separated by commas"),
     key("nats.ca", "", Path, "CA of the NATS servers' certificates, instead of the system's"),
     key("nats.cert", "", Path, "Client certificate for mutual TLS with NATS"),
@@ -549,7 +559,10 @@ impl Key {
     /// Returns whether the key's value is never shown.
     #[must_use]
     pub fn is_secret(&self) -> bool {
-        matches!(self.kind(), Kind::Token | Kind::Url | Kind::Database | Kind::Command | Kind::Password)
+        matches!(
+            self.kind(),
+            Kind::Token | Kind::Url | Kind::Database | Kind::Command | Kind::Password
+        )
     }
 
     /// Returns a description of the allowed values.

@@ -7,7 +7,10 @@ use crate::{
     codec::command::Command,
     entity::{effect::Handle, error::AskError},
     runtime::entity_ref::Ask,
-    services::{broker::Sources, projection::{ConsistencyToken, Projections, token::token_of}},
+    services::{
+        broker::Sources,
+        projection::{ConsistencyToken, Projections, token::token_of},
+    },
 };
 
 impl Node {

@@ -11,6 +11,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 mod activities;
 mod activity_results;
 mod actors;
+mod brokers;
 mod cluster_changes;
 #[path = "../../tests/it/common.rs"]
 mod common;

@@ -82,7 +82,8 @@ struct Partition {
 
 impl State {
     fn topic(&mut self, name: &str) -> Result<&mut Topic, BrokerError> {
-        let new = || Some(Topic { id: 0, partitions: vec![Partition::default(); PARTITIONS as usize] });
+        let new =
+            || Some(Topic { id: 0, partitions: vec![Partition::default(); PARTITIONS as usize] });
         let topic = self.topics.entry(name.to_owned()).or_insert_with(new);
         topic.as_mut().ok_or_else(|| BrokerError::NotFound(name.to_owned()))
     }
@@ -98,17 +99,23 @@ impl State {
 
     fn check_connection(&mut self) -> Result<(), BrokerError> {
         let is_lost = self.is_down || self.has_fault();
-        if is_lost { Err(BrokerError::Unavailable("the connection was lost".into())) } else { Ok(()) }
+        if is_lost {
+            Err(BrokerError::Unavailable("the connection was lost".into()))
+        } else {
+            Ok(())
+        }
     }
 
     fn append(&mut self, topic: &str, message: Message) -> Result<(u32, u64), BrokerError> {
         let count = self.topic(topic)?.partitions.len() as u64;
         let at = (xxh3_64(message.key.as_deref().unwrap_or_default()) % count) as u32;
         let partition = self.partition(topic, at)?;
-        let attributes = message.attributes.into_iter().map(|(name, it)| (format!("ce_{name}"), it));
+        let attributes =
+            message.attributes.into_iter().map(|(name, it)| (format!("ce_{name}"), it));
         let headers = message.headers.into_iter().chain(attributes);
         let (mut record, offset) = (Record::default(), partition.end);
-        (record.partition, record.offset, record.key, record.value) = (at, offset, message.key, message.value);
+        (record.partition, record.offset, record.key, record.value) =
+            (at, offset, message.key, message.value);
         record.headers = headers.map(|(name, value)| (name, value.into())).collect();
         partition.records.insert(offset, record);
         partition.end += 1;
@@ -123,7 +130,8 @@ impl SimBroker {
         let mut rng = Rng::new(seed);
         let fault_rate = [0.01, 0.03, 0.1][rng.index(3)];
         let (topics, max_bytes) = (BTreeMap::new(), 1 << 20);
-        let state = State { rng, fault_rate, is_down: false, max_bytes, topics, resets: 0, fetched: 0 };
+        let state =
+            State { rng, fault_rate, is_down: false, max_bytes, topics, resets: 0, fetched: 0 };
         Self(Arc::new(Shared { state: Lock::new(state), changed: Notify::new() }))
     }
 
@@ -181,7 +189,8 @@ impl SimBroker {
         self.change(|state| state.max_bytes = bytes);
     }
 
-    /// Creates an empty topic, in place of any with this name.
+    /// Creates an empty topic, in place of any with this name. A source uses its topic as soon as a
+    /// node starts.
     pub fn create_topic(&self, topic: &str, partitions: u32) {
         self.change(|state| {
             state.resets += 1;
@@ -223,7 +232,10 @@ impl SimBroker {
     }
 
     /// Runs a request after a delay, unless the connection fails.
-    async fn request<T>(&self, run: impl FnOnce(&mut State) -> Result<T, BrokerError>) -> Result<T, BrokerError> {
+    async fn request<T>(
+        &self,
+        run: impl FnOnce(&mut State) -> Result<T, BrokerError>,
+    ) -> Result<T, BrokerError> {
         let delay_ms = {
             let mut state = self.0.state.lock();
             let longest = if state.has_fault() { 500 } else { 5 };
@@ -277,14 +289,24 @@ impl Broker for SimBroker {
     fn bounds<'a>(&'a self, topic: &'a str, partition: u32) -> BrokerFuture<'a, Bounds> {
         Box::pin(self.request(move |state| {
             let topic_id = Some(state.topic(topic)?.id);
-            state.partition(topic, partition).map(|it| Bounds { first: it.first, end: it.end, topic_id })
+            state.partition(topic, partition).map(|it| Bounds {
+                first: it.first,
+                end: it.end,
+                topic_id,
+            })
         }))
     }
 
-    fn read(&self, topic: &str, at: u32, from: u64) -> BoxStream<'static, Result<Fetched, BrokerError>> {
+    fn read(
+        &self,
+        topic: &str,
+        at: u32,
+        from: u64,
+    ) -> BoxStream<'static, Result<Fetched, BrokerError>> {
         let resets = self.0.state.lock().resets;
-        let next = async move |(broker, topic, from, must_wait): (Self, String, u64, bool)| {
-            let (fetched, next) = match broker.fetch((&topic, at), (from, resets), must_wait).await {
+        let next = move |(broker, topic, from, must_wait): (Self, String, u64, bool)| async move {
+            let (fetched, next) = match broker.fetch((&topic, at), (from, resets), must_wait).await
+            {
                 Ok((fetched, next)) => (fetched.into_iter().map(Ok).collect(), next),
                 Err(error) => (vec![Err(error)], from),
             };
@@ -297,7 +319,8 @@ impl Broker for SimBroker {
         Box::pin(self.request(move |state| {
             self.0.changed.notify_waiters();
             // The connection may fail after any number of the messages, including all.
-            let stored = if state.has_fault() { state.rng.index(messages.len() + 1) } else { usize::MAX };
+            let stored =
+                if state.has_fault() { state.rng.index(messages.len() + 1) } else { usize::MAX };
             for message in messages.into_iter().take(stored) {
                 if message.value.as_ref().is_some_and(|it| it.len() > state.max_bytes) {
                     return Err(BrokerError::Rejected("the message is too large".into()));

@@ -72,7 +72,11 @@ pub(super) struct LastError(Mutex<Option<BrokerError>>);
 
 impl LastError {
     /// Converts the result of a request.
-    pub(super) fn explain<T>(&self, result: Result<T, KafkaError>, topic: &str) -> Result<T, BrokerError> {
+    pub(super) fn explain<T>(
+        &self,
+        result: Result<T, KafkaError>,
+        topic: &str,
+    ) -> Result<T, BrokerError> {
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         last.take_if(|_| result.is_ok());
         result.map_err(|error| match classify(&error, topic) {
@@ -106,9 +110,9 @@ pub(super) fn classify(error: &KafkaError, topic: &str) -> BrokerError {
             | Code::TopicAuthorizationFailed
             | Code::ClusterAuthorizationFailed),
         ) => BrokerError::Denied(code.to_string()),
-        Some(code @ (Code::MessageSizeTooLarge | Code::MessageBatchTooLarge | Code::InvalidRecord)) => {
-            BrokerError::Rejected(code.to_string())
-        }
+        Some(
+            code @ (Code::MessageSizeTooLarge | Code::MessageBatchTooLarge | Code::InvalidRecord),
+        ) => BrokerError::Rejected(code.to_string()),
         _ => BrokerError::Unavailable(error.to_string()),
     }
 }

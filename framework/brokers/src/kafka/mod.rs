@@ -6,6 +6,7 @@ mod settings;
 
 use std::{
     collections::BTreeMap,
+    panic::{AssertUnwindSafe, catch_unwind},
     sync::{Arc, Mutex, PoisonError},
 };
 
@@ -129,7 +130,8 @@ impl Kafka {
     fn open(&self, topic: &str, partition: u32, from: u64) -> Result<Reader, BrokerError> {
         // The client assigns no partition without a group, although it never joins that.
         let defaults = [READER_DEFAULTS, &[("group.id", "duractor.reader")]].concat();
-        let consumer: Detached<StreamConsumer<_>> = client::create(&self.0.config, &defaults, READER)?;
+        let consumer: Detached<StreamConsumer<_>> =
+            client::create(&self.0.config, &defaults, READER)?;
         let assigned = offsets(topic, partition, from).and_then(|it| consumer.assign(&it));
         assigned.map_err(|error| classify(&error, topic))?;
         Ok(Reader { consumer, topic: topic.to_owned(), from })
@@ -174,14 +176,21 @@ impl Broker for Kafka {
         }))
     }
 
-    fn read(&self, topic: &str, partition: u32, from: u64) -> BoxStream<'static, Result<Fetched, BrokerError>> {
+    fn read(
+        &self,
+        topic: &str,
+        partition: u32,
+        from: u64,
+    ) -> BoxStream<'static, Result<Fetched, BrokerError>> {
         let next = async |reader: Reader| Ok(Some((reader.next().await?, reader)));
         let opened = stream::iter([self.open(topic, partition, from)]);
         opened.map_ok(move |reader| stream::try_unfold(reader, next)).try_flatten().boxed()
     }
 
     fn report(&self, source: &str, topic: &str, partition: u32, next: u64) {
-        if let (Ok(monitor), Ok(list)) = (self.monitor(Some(source)), offsets(topic, partition, next)) {
+        if let (Ok(monitor), Ok(list)) =
+            (self.monitor(Some(source)), offsets(topic, partition, next))
+        {
             let _ = monitor.commit(&list, CommitMode::Async);
             client::drain(&monitor);
         }
@@ -217,7 +226,10 @@ impl Reader {
             };
             // The client reconnects by itself, and the requests for the bounds report an outage.
             let code = error.rdkafka_error_code();
-            if !matches!(code, Some(Code::BrokerTransportFailure | Code::AllBrokersDown | Code::Resolve)) {
+            if !matches!(
+                code,
+                Some(Code::BrokerTransportFailure | Code::AllBrokersDown | Code::Resolve)
+            ) {
                 return Err(classify(&error, &self.topic));
             }
         }
@@ -237,7 +249,11 @@ fn record(message: &BorrowedMessage<'_>) -> Record {
     record.key = message.key().map(Bytes::copy_from_slice);
     record.value = message.payload().map(Bytes::copy_from_slice);
     record.timestamp = Timestamp(message.timestamp().to_millis().unwrap_or(0).max(0) as u64);
-    for header in message.headers().into_iter().flat_map(Headers::iter) {
+    // The client panics on a name that is not UTF-8, so such a header is left out.
+    let headers = message.headers().into_iter().flat_map(|all| {
+        (0..all.count()).filter_map(|at| catch_unwind(AssertUnwindSafe(|| all.get(at))).ok())
+    });
+    for header in headers {
         let value = Bytes::copy_from_slice(header.value.unwrap_or_default());
         record.headers.push((header.key.to_owned(), value));
     }

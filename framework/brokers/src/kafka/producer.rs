@@ -37,7 +37,8 @@ impl Producer {
         let limits = [own, topic_limit(config, topic).await?];
         let max_bytes = limits.into_iter().flatten().min().unwrap_or(DEFAULT_MAX_BYTES);
         let message_bytes = max_bytes.clamp(1_000, 1_000_000_000).to_string();
-        let batch_bytes = max_bytes.saturating_sub(OVERHEAD).clamp(1, DEFAULT_MAX_BYTES).to_string();
+        let batch_bytes =
+            max_bytes.saturating_sub(OVERHEAD).clamp(1, DEFAULT_MAX_BYTES).to_string();
         let required = [
             ("acks", "all"),
             ("enable.idempotence", "true"),
@@ -63,17 +64,23 @@ impl Producer {
                 delivery.await.map_err(|_| KafkaError::Canceled)?.map_err(|(error, _)| error)
             });
         }
-        let silent = |_| BrokerError::Unavailable(format!("no acknowledgement within {PUBLISH_TIMEOUT:?}"));
+        let silent =
+            |_| BrokerError::Unavailable(format!("no acknowledgement within {PUBLISH_TIMEOUT:?}"));
         let delivered = timeout(PUBLISH_TIMEOUT, try_join_all(deliveries)).await.map_err(silent)?;
         delivered.map(drop).map_err(|error| classify(&error, &self.topic))
     }
 
-    fn record<'a>(&'a self, message: &'a Message) -> Result<FutureRecord<'a, [u8], [u8]>, BrokerError> {
+    fn record<'a>(
+        &'a self,
+        message: &'a Message,
+    ) -> Result<FutureRecord<'a, [u8], [u8]>, BrokerError> {
         let (key, payload) = (message.key.as_deref(), message.value.as_deref());
         let mut bytes = OVERHEAD + key.map_or(0, <[u8]>::len) + payload.map_or(0, <[u8]>::len);
         let mut headers = OwnedHeaders::new();
         let attributes = message.attributes.iter().map(|(name, it)| (format!("ce_{name}"), it));
-        for (name, value) in message.headers.iter().map(|it| (it.0.clone(), &it.1)).chain(attributes) {
+        for (name, value) in
+            message.headers.iter().map(|it| (it.0.clone(), &it.1)).chain(attributes)
+        {
             bytes += HEADER_OVERHEAD + name.len() + value.len();
             headers = headers.insert(Header { key: &name, value: Some(value) });
         }
@@ -91,8 +98,9 @@ impl Producer {
 async fn topic_limit(config: &ClientConfig, topic: &str) -> Result<Option<usize>, BrokerError> {
     let admin: Detached<AdminClient<LastError>> = client::create(config, &[], &[])?;
     let options = AdminOptions::new().request_timeout(Some(TIMEOUT));
-    let described = admin.describe_configs(&[ResourceSpecifier::Topic(topic)], &options);
-    let described = described.await.map_err(|error| classify(&error, topic))?;
-    let limit = described.iter().flatten().find_map(|it| it.get("max.message.bytes")?.value.as_ref());
+    let described = admin.describe_configs(&[ResourceSpecifier::Topic(topic)], &options).await;
+    let described = described.map_err(|error| classify(&error, topic))?;
+    let limit =
+        described.iter().flatten().find_map(|it| it.get("max.message.bytes")?.value.as_ref());
     Ok(limit.and_then(|it| it.parse().ok()))
 }

@@ -28,7 +28,10 @@ pub(super) fn of<'a>(
     }
     let (has_sasl, password) = (!section.username.is_empty(), section.password.expose());
     if has_sasl == password.is_empty() {
-        return Err(SettingError::new("kafka.username", "set both it and kafka.password, or neither"));
+        return Err(SettingError::new(
+            "kafka.username",
+            "set both it and kafka.password, or neither",
+        ));
     }
     if has_sasl {
         config.set("sasl.mechanism", section.mechanism.to_uppercase());
@@ -40,7 +43,8 @@ pub(super) fn of<'a>(
     let file = SettingError::read("kafka.properties_file", &section.properties_file)?;
     for (number, line) in (1..).zip(file.iter().flat_map(|it| it.lines()).map(str::trim)) {
         if !line.is_empty() && !line.starts_with(['#', '!']) {
-            let invalid = || SettingError::new("kafka.properties_file", format!("line {number} has no `=`"));
+            let invalid =
+                || SettingError::new("kafka.properties_file", format!("line {number} has no `=`"));
             let (name, value) = line.split_once('=').ok_or_else(invalid)?;
             set(&mut config, name.trim(), value.trim())?;
         }
@@ -65,10 +69,12 @@ fn set(config: &mut ClientConfig, name: &str, value: &str) -> Result<(), Setting
     };
     match ClientConfig::new().set(name, value).create_native_config() {
         Ok(_) => {
- config.set(name, value);
- Ok(())
- }
-        Err(KafkaError::ClientConfig(_, reason, ..)) if value.is_empty() || !reason.contains(value) => {
+            config.set(name, value);
+            Ok(())
+        }
+        Err(KafkaError::ClientConfig(_, reason, ..))
+            if value.is_empty() || !reason.contains(value) =>
+        {
             Err(SettingError::new(name, reason))
         }
         Err(_) => Err(SettingError::new(name, "librdkafka does not accept this name or value")),

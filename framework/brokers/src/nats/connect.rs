@@ -32,7 +32,9 @@ impl Connector {
             let scheme = if text.contains("://") { "" } else { "nats://" };
             let mut url = Url::parse(&format!("{scheme}{text}")).map_err(|_| invalid())?;
             // A password with a slash would otherwise be taken for the address, and be shown.
-            if url.host_str().is_none_or(str::is_empty) || url[url::Position::BeforePath..].len() > 1 {
+            if url.host_str().is_none_or(str::is_empty)
+                || url[url::Position::BeforePath..].len() > 1
+            {
                 return Err(invalid());
             }
             if login.iter().all(String::is_empty) {
@@ -52,29 +54,43 @@ impl Connector {
         let options = ConnectOptions::new().name("duractor").connection_timeout(TIMEOUT);
         let mut options = match self.login.clone() {
             [user, password] if user.is_empty() && password.is_empty() => options,
-            [user, password] if user.is_empty() || password.is_empty() => options.token(user + &password),
+            [user, password] if user.is_empty() || password.is_empty() => {
+                options.token(user + &password)
+            }
             [user, password] => options.user_and_password(user, password),
         };
         if SettingError::read("nats.ca", ca)?.is_some() {
             options = options.add_root_certificates(ca.clone()).require_tls(true);
         }
-        options = match (SettingError::read("nats.cert", cert)?, SettingError::read("nats.key", key)?) {
-            (None, None) => options,
-            (Some(_), Some(_)) => options.add_client_certificate(cert.clone(), key.clone()).require_tls(true),
-            _ => return Err(SettingError::new("nats.cert", "set both it and nats.key, or neither")),
-        };
+        options =
+            match (SettingError::read("nats.cert", cert)?, SettingError::read("nats.key", key)?) {
+                (None, None) => options,
+                (Some(_), Some(_)) => {
+                    options.add_client_certificate(cert.clone(), key.clone()).require_tls(true)
+                }
+                _ => {
+                    return Err(SettingError::new(
+                        "nats.cert",
+                        "set both it and nats.key, or neither",
+                    ));
+                }
+            };
         let name = "nats.credentials_file";
-        let invalid = |_| SettingError::new(name, "it has neither a JWT with a seed nor only a seed");
+        let invalid =
+            |_| SettingError::new(name, "it has neither a JWT with a seed nor only a seed");
         options = match SettingError::read(name, credentials_file)?.as_deref().map(str::trim) {
             None => options,
-            Some(seed) if seed.starts_with("SU") && !seed.contains('\n') => options.nkey(seed.to_owned()),
+            Some(seed) if seed.starts_with("SU") && !seed.contains('\n') => {
+                options.nkey(seed.to_owned())
+            }
             Some(text) => options.credentials(&format!("{text}\n")).map_err(invalid)?,
         };
         Ok((self.adjust)(options))
     }
 
     pub(super) async fn connect(&self) -> Result<Client, BrokerError> {
-        let options = self.options().map_err(|error| BrokerError::Unavailable(error.to_string()))?;
+        let options =
+            self.options().map_err(|error| BrokerError::Unavailable(error.to_string()))?;
         options.connect(&self.servers[..]).await.map_err(|error| {
             let servers = self.servers.iter().map(|it| format!("{}:{}", it.host(), it.port()));
             let text = format!("{}: {error}", servers.collect::<Vec<_>>().join(", "));

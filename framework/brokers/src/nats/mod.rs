@@ -99,7 +99,9 @@ impl Nats {
         let stream = self.stream(name).await?;
         let info = stream.cached_info();
         if info.config.retention != RetentionPolicy::Limits {
-            return Err(BrokerError::Rejected(format!("the stream {name:?} needs limits retention")));
+            return Err(BrokerError::Rejected(format!(
+                "the stream {name:?} needs limits retention"
+            )));
         }
         // The replicas of a stream without a leader may answer with old bounds.
         if info.cluster.as_ref().is_some_and(|it| it.leader.is_none()) {
@@ -110,16 +112,24 @@ impl Nats {
         Ok((stream, Bounds { first, end, topic_id }))
     }
 
-    async fn send(&self, context: &Context, topic: &str, message: Message) -> Result<(), BrokerError> {
+    async fn send(
+        &self,
+        context: &Context,
+        topic: &str,
+        message: Message,
+    ) -> Result<(), BrokerError> {
         let subject = subject::of(topic, message.key.as_deref().unwrap_or_default());
         let headers = headers(topic, &message)?;
-        let sent = context.publish_with_headers(subject, headers, message.value.unwrap_or_default());
+        let sent =
+            context.publish_with_headers(subject, headers, message.value.unwrap_or_default());
         match async { sent.await?.await }.await {
             Ok(_) => Ok(()),
             Err(error) if is_too_large(&error) => Err(BrokerError::Rejected(error.to_string())),
             Err(error) if error.kind() == PublishErrorKind::StreamNotFound => {
                 self.stream(topic).await?;
-                Err(unavailable(format!("the stream {topic:?} has no leader, or lacks the subjects {topic}.>")))
+                Err(unavailable(format!(
+                    "the stream {topic:?} has no leader, or lacks the subjects {topic}.>"
+                )))
             }
             Err(error) => Err(unavailable(error)),
         }
@@ -129,7 +139,8 @@ impl Nats {
 fn is_too_large(error: &PublishError) -> bool {
     const CODES: [ErrorCode; 2] =
         [ErrorCode::STREAM_MESSAGE_EXCEEDS_MAXIMUM, ErrorCode::STREAM_HEADER_EXCEEDS_MAXIMUM];
-    let cause = std::error::Error::source(error).and_then(|it| it.downcast_ref::<jetstream::Error>());
+    let cause =
+        std::error::Error::source(error).and_then(|it| it.downcast_ref::<jetstream::Error>());
     error.kind() == PublishErrorKind::MaxPayloadExceeded
         || cause.is_some_and(|it| CODES.contains(&it.error_code()))
 }
@@ -168,7 +179,12 @@ impl Broker for Nats {
         Box::pin(async { Ok(self.readable(topic).await?.1) })
     }
 
-    fn read(&self, topic: &str, _: u32, from: u64) -> BoxStream<'static, Result<Fetched, BrokerError>> {
+    fn read(
+        &self,
+        topic: &str,
+        _: u32,
+        from: u64,
+    ) -> BoxStream<'static, Result<Fetched, BrokerError>> {
         let (nats, topic) = (self.clone(), topic.to_owned());
         let open = async move {
             let max_payload = nats.context().await?.client().max_payload();
@@ -192,7 +208,9 @@ impl Broker for Nats {
                 }
                 Ok(())
             };
-            stream::iter(by_key.into_values().map(Ok)).try_for_each_concurrent(IN_FLIGHT, in_order).await
+            stream::iter(by_key.into_values().map(Ok))
+                .try_for_each_concurrent(IN_FLIGHT, in_order)
+                .await
         })
     }
 }

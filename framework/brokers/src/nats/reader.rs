@@ -36,7 +36,11 @@ fn unavailable(error: impl ToString) -> BrokerError {
 }
 
 impl Reader {
-    pub(super) async fn open(stream: Stream, unread: Range<u64>, max_payload: usize) -> Result<Self, BrokerError> {
+    pub(super) async fn open(
+        stream: Stream,
+        unread: Range<u64>,
+        max_payload: usize,
+    ) -> Result<Self, BrokerError> {
         let config = pull::Config {
             deliver_policy: DeliverPolicy::ByStartSequence { start_sequence: unread.start.max(1) },
             ack_policy: AckPolicy::None,
@@ -56,7 +60,8 @@ impl Reader {
         if std::mem::take(&mut self.may_be_at_end) && self.is_at_end().await? {
             return Ok(Fetched::End(self.unread.end.max(self.unread.start)));
         }
-        let message = self.messages.next().await.ok_or_else(|| unavailable("the consumer has ended"))?;
+        let message =
+            self.messages.next().await.ok_or_else(|| unavailable("the consumer has ended"))?;
         let message = message.map_err(unavailable)?;
         let info = message.info().map_err(unavailable)?;
         self.received += 1;
@@ -69,7 +74,9 @@ impl Reader {
         record.value = Some(message.payload.clone()).filter(|it| !it.is_empty());
         record.timestamp = Timestamp((info.published.unix_timestamp_nanos() / 1_000_000) as u64);
         for (name, values) in message.headers.iter().flat_map(|it| it.iter()) {
-            record.headers.extend(values.iter().map(|it| (name.to_string(), it.to_string().into())));
+            record
+                .headers
+                .extend(values.iter().map(|it| (name.to_string(), it.to_string().into())));
         }
         Ok(Fetched::Record(record))
     }

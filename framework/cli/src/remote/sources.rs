@@ -97,7 +97,10 @@ fn target(text: &str) -> std::result::Result<SeekTarget, &'static str> {
     match text {
         "earliest" => Ok(SeekTarget::Earliest),
         "latest" => Ok(SeekTarget::Latest),
-        _ => text.parse().map(SeekTarget::Offset).map_err(|_| "expected earliest, latest or an offset"),
+        _ => text
+            .parse()
+            .map(SeekTarget::Offset)
+            .map_err(|_| "expected earliest, latest or an offset"),
     }
 }
 

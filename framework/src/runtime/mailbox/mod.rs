@@ -602,8 +602,8 @@ impl Phase {
 fn delivery_of(envelope: &BoxEnvelope) -> Option<(EntityId, u64)> {
     match envelope.options().origin.as_deref()? {
         Origin::Delivery { from, number, .. } | Origin::Record { from, number, .. } => {
- Some((from.clone(), *number))
-}
+            Some((from.clone(), *number))
+        }
         Origin::Outcome { .. } | Origin::Reminder { .. } | Origin::Activity { .. } => None,
     }
 }

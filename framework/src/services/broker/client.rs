@@ -1,6 +1,6 @@
 //! The trait of a broker's client, and the data that passes through it.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use duractor_journal::Timestamp;
@@ -45,6 +45,34 @@ pub trait Broker: Send + Sync + 'static {
     /// Stores messages durably. A message must not be stored unless all earlier ones with its key
     /// are, even if the call fails or is dropped.
     fn publish<'a>(&'a self, topic: &'a str, messages: Vec<Message>) -> BrokerFuture<'a, ()>;
+}
+
+/// Lets an application choose its broker at run time, as an `Arc<dyn Broker>`.
+impl<B: Broker + ?Sized> Broker for Arc<B> {
+    fn partitions<'a>(&'a self, topic: &'a str) -> BrokerFuture<'a, u32> {
+        (**self).partitions(topic)
+    }
+
+    fn bounds<'a>(&'a self, topic: &'a str, partition: u32) -> BrokerFuture<'a, Bounds> {
+        (**self).bounds(topic, partition)
+    }
+
+    fn read(
+        &self,
+        topic: &str,
+        partition: u32,
+        from: u64,
+    ) -> BoxStream<'static, Result<Fetched, BrokerError>> {
+        (**self).read(topic, partition, from)
+    }
+
+    fn report(&self, source: &str, topic: &str, partition: u32, next: u64) {
+        (**self).report(source, topic, partition, next);
+    }
+
+    fn publish<'a>(&'a self, topic: &'a str, messages: Vec<Message>) -> BrokerFuture<'a, ()> {
+        (**self).publish(topic, messages)
+    }
 }
 
 /// Fails if a request takes too long.

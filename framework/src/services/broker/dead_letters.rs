@@ -32,16 +32,21 @@ pub(super) async fn add(
     let (source, count, since) = (&node.source.name, rejected.len(), node.shared.env.clock.now());
     let reason = brief(reason.clone());
     tracing::warn!(source, partition, offset, count, ?reason, "records have become dead letters");
-    let letter = |(offset, hash, it)| (offset, Letter { hash, reason: brief(it), since, retry: None });
-    let order = Order::Reject { partition, revision, letters: rejected.into_iter().map(letter).collect() };
+    let letter =
+        |(offset, hash, it)| (offset, Letter { hash, reason: brief(it), since, retry: None });
+    let order =
+        Order::Reject { partition, revision, letters: rejected.into_iter().map(letter).collect() };
     let (mut backoff, mut was_full) = (Backoff::from_millis(100, 1_000), false);
     loop {
         match node.order(Some(order.clone()), Some(partition)).await {
             Ok(view) if view.changed > 0 => break,
-            Ok(_) => { was_full = true; show(Some(format!(
-                "the source has reached its limit of {MAX_LETTERS} dead letters; run `duractor \
+            Ok(_) => {
+                was_full = true;
+                show(Some(format!(
+                    "the source has reached its limit of {MAX_LETTERS} dead letters; run `duractor \
                  sources retry {source}` or `duractor sources discard {source}`"
-            ))); }
+                )));
+            }
             Err(_) => {}
         }
         sleep(backoff.advance()).await;

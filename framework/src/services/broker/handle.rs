@@ -175,9 +175,18 @@ impl Sources {
         let node = self.find(name)?;
         let view = node.order(None, None).await?;
         let status = |(partition, (it, dead_letters)): (u32, (Partition, u64))| {
-            let Checkpoint { cursor: Cursor { next, .. }, end, error, is_stopped, stuck } = it.checkpoint;
+            let Checkpoint { cursor: Cursor { next, .. }, end, error, is_stopped, stuck } =
+                it.checkpoint;
             let lag = end.saturating_sub(next);
-            PartitionStatus { partition, position: next, lag, dead_letters, error, stuck, is_stopped }
+            PartitionStatus {
+                partition,
+                position: next,
+                lag,
+                dead_letters,
+                error,
+                stuck,
+                is_stopped,
+            }
         };
         Ok(SourceStatus {
             name: name.to_owned(),
@@ -231,7 +240,8 @@ impl Sources {
                 Seek::Offset(_) => return Err(SourceError::OutOfBounds { partition, first, end }),
             };
             // Retention may have removed the evidence since the reader stopped.
-            let is_replaced = mismatch == Some(Mismatch::Replaced) || is_stopped && mismatch.is_none();
+            let is_replaced =
+                mismatch == Some(Mismatch::Replaced) || is_stopped && mismatch.is_none();
             if next < cursor.next && !is_replaced && !replay {
                 return Err(SourceError::WouldReplay { partition, from: next });
             }
@@ -241,17 +251,25 @@ impl Sources {
             };
             let cursor = Cursor { next, last, topic_id };
             let checkpoint = Checkpoint { cursor, end, ..Checkpoint::default() };
-            moved.push((partition, Partition { sender, revision: old.revision + 1, checkpoint, ..old }));
+            moved.push((
+                partition,
+                Partition { sender, revision: old.revision + 1, checkpoint, ..old },
+            ));
         }
         let (at, new) = moved.first().cloned().ok_or(SourceError::NoPartition)?;
         let view = node.order(Some(Order::Seek(moved)), Some(at)).await?;
         // The order may have been sent twice.
-        let is_moved = |(it, _): &(Partition, u64)| (it.sender, it.revision) == (new.sender, new.revision);
+        let is_moved =
+            |(it, _): &(Partition, u64)| (it.sender, it.revision) == (new.sender, new.revision);
         view.partitions.get(&at).filter(|it| is_moved(it)).map(drop).ok_or(SourceError::Conflict)
     }
 
     /// Returns a source's first dead letters, by partition and offset.
-    pub async fn dead_letters(&self, name: &str, limit: usize) -> Result<Vec<DeadRecord>, SourceError> {
+    pub async fn dead_letters(
+        &self,
+        name: &str,
+        limit: usize,
+    ) -> Result<Vec<DeadRecord>, SourceError> {
         let letters = self.find(name)?.ask(&List(limit as u64)).await?;
         let dead = letters.into_iter().map(|((partition, offset), it)| {
             let (since, is_retrying) = (it.since, it.retry.is_some());

@@ -65,14 +65,18 @@ impl LocalSources {
 pub(super) fn collect(out: &mut Collected, shared: &NodeContext) {
     let local = shared.state::<LocalSources>();
     for (source, counters) in &local.all {
-        let (sum, Counters { executed, skipped, rejected }) = (local.sum(&source.name), &**counters);
+        let (sum, Counters { executed, skipped, rejected }) =
+            (local.sum(&source.name), &**counters);
         out.with("source", &source.name, |out| {
             out.gauge(names::SOURCE_LAG, sum.lag);
             out.gauge(names::SOURCE_DEAD_LETTERS, sum.letters);
             out.gauge(names::SOURCE_FAILING, sum.is_failing);
             out.gauge(names::SOURCE_PAUSED, sum.is_paused);
-            for (outcome, it) in [("executed", executed), ("skipped", skipped), ("dead", rejected)] {
-                out.with("outcome", outcome, |out| out.counter(names::SOURCE_RECORDS, it.load(Relaxed)));
+            for (outcome, it) in [("executed", executed), ("skipped", skipped), ("dead", rejected)]
+            {
+                out.with("outcome", outcome, |out| {
+                    out.counter(names::SOURCE_RECORDS, it.load(Relaxed))
+                });
             }
         });
     }

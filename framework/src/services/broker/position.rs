@@ -58,7 +58,13 @@ pub(super) fn closed() -> BrokerError {
 
 impl Mismatch {
     /// Returns the cause, and the command that resolves it.
-    pub(super) fn describe(self, source: &Source, partition: u32, next: u64, bounds: Bounds) -> String {
+    pub(super) fn describe(
+        self,
+        source: &Source,
+        partition: u32,
+        next: u64,
+        bounds: Bounds,
+    ) -> String {
         let (Source { name, topic, .. }, Bounds { first, end, .. }) = (source, bounds);
         let seek = format!("duractor sources seek {name} --partition {partition} --to");
         match self {

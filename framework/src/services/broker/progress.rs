@@ -67,7 +67,7 @@ pub(super) struct Partition {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Letter {
+pub(crate) struct Letter {
     pub(super) hash: u64,
     pub(super) reason: String,
     pub(super) since: Timestamp,
@@ -93,20 +93,34 @@ pub(crate) struct Progress {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Order {
     /// Adds partitions. If they are `skipping` records, they must be the first ones.
-    Begin { partitions: Vec<(u32, Partition)>, is_skipping: bool },
+    Begin {
+        partitions: Vec<(u32, Partition)>,
+        is_skipping: bool,
+    },
     /// Pauses or resumes the source. Resuming also lets its stopped partitions check again.
     Pause(bool),
     Fail(Option<String>),
-    Reach { partition: u32, revision: u64, checkpoint: Checkpoint },
+    Reach {
+        partition: u32,
+        revision: u64,
+        checkpoint: Checkpoint,
+    },
     /// Moves each partition that is at the revision before its new one.
     Seek(Vec<(u32, Partition)>),
-    Reject { partition: u32, revision: u64, letters: Vec<(u64, Letter)> },
+    Reject {
+        partition: u32,
+        revision: u64,
+        letters: Vec<(u64, Letter)>,
+    },
     /// Retries one letter, or all.
     Retry(Option<Place>),
     /// Discards one letter, or all, except those that are being retried.
     Discard(Option<Place>),
     /// Ends retries, each given by its offset, its number and the reason if it has failed.
-    Retried { partition: u32, outcomes: Vec<(u64, u64, Option<String>)> },
+    Retried {
+        partition: u32,
+        outcomes: Vec<(u64, u64, Option<String>)>,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Event)]
@@ -145,7 +159,8 @@ impl Progress {
     /// Returns the selected letters that are not being retried.
     fn waiting(&self, only: Option<Place>) -> Vec<Place> {
         let range = only.map_or((0, 0)..=(u32::MAX, u64::MAX), |place| place..=place);
-        let is_waiting = |letter: &Option<Letter>| letter.as_ref().is_some_and(|it| it.retry.is_none());
+        let is_waiting =
+            |letter: &Option<Letter>| letter.as_ref().is_some_and(|it| it.retry.is_none());
         self.letters.range(range).filter(|it| is_waiting(it.1)).map(|it| *it.0).collect()
     }
 
@@ -172,7 +187,8 @@ impl Progress {
                 old.is_some_and(follows).into()
             }
             Order::Seek(moved) => {
-                let is_next = |(at, new): &(u32, Partition)| self.current(*at, new.revision - 1).is_some();
+                let is_next =
+                    |(at, new): &(u32, Partition)| self.current(*at, new.revision - 1).is_some();
                 moved.iter().all(is_next).into()
             }
             Order::Reject { partition, revision, letters } => {
@@ -205,7 +221,8 @@ impl Progress {
             Order::Seek(moved) => {
                 for (at, new) in moved {
                     let stored = self.partitions.entry(*at).or_default();
-                    let (old, next) = (std::mem::replace(stored, new.clone()), new.checkpoint.cursor.next);
+                    let (old, next) =
+                        (std::mem::replace(stored, new.clone()), new.checkpoint.cursor.next);
                     if old.sender == new.sender {
                         stored.checkpoint.cursor.next = next.max(old.checkpoint.cursor.next);
                     } else {
@@ -232,14 +249,18 @@ impl Progress {
             }
             Order::Retried { partition, outcomes } => {
                 for (offset, number, reason) in outcomes {
-                    let Some(stored) = self.letters.get_mut(&(*partition, *offset)) else { continue };
+                    let Some(stored) = self.letters.get_mut(&(*partition, *offset)) else {
+                        continue;
+                    };
                     if let Some(letter) = stored.take_if(|it| it.retry == Some(*number)) {
-                        *stored = reason.clone().map(|reason| Letter { reason, retry: None, ..letter });
+                        *stored =
+                            reason.clone().map(|reason| Letter { reason, retry: None, ..letter });
                     }
                 }
             }
         }
-        let next = |partition| self.partitions.get(partition).map(|it| it.checkpoint.cursor.next);
+        let next =
+            |partition: &u32| self.partitions.get(partition).map(|it| it.checkpoint.cursor.next);
         self.letters.retain(|(at, offset), it| it.is_some() || Some(*offset) >= next(at));
     }
 
@@ -277,7 +298,12 @@ impl EventSourced for SourceProgress {
 }
 
 impl Handle<Carry> for SourceProgress {
-    fn handle(&self, state: &Progress, Carry(order, only): Carry, _: &Context) -> Effect<Self, View> {
+    fn handle(
+        &self,
+        state: &Progress,
+        Carry(order, only): Carry,
+        _: &Context,
+    ) -> Effect<Self, View> {
         match order.map(|order| (state.judge(&order), order)) {
             Some((changed @ 1.., order)) => {
                 Self::persist(Ordered(order)).reply(move |state| state.view(changed, only))
@@ -288,7 +314,12 @@ impl Handle<Carry> for SourceProgress {
 }
 
 impl Handle<List> for SourceProgress {
-    fn handle(&self, state: &Progress, List(limit): List, _: &Context) -> Effect<Self, Vec<(Place, Letter)>> {
+    fn handle(
+        &self,
+        state: &Progress,
+        List(limit): List,
+        _: &Context,
+    ) -> Effect<Self, Vec<(Place, Letter)>> {
         let letters = state.letters.iter().filter_map(|(place, it)| Some((*place, it.clone()?)));
         Effect::reply(letters.take(limit as usize).collect())
     }
@@ -309,7 +340,11 @@ impl Attached {
     }
 
     /// Carries out an order if there is one, and returns the state of one partition or of all.
-    pub(super) async fn order(&self, order: Option<Order>, only: Option<u32>) -> Result<View, AskError> {
+    pub(super) async fn order(
+        &self,
+        order: Option<Order>,
+        only: Option<u32>,
+    ) -> Result<View, AskError> {
         self.ask(&Carry(order, only)).await
     }
 }

@@ -7,7 +7,7 @@ use std::{
 
 use super::client::{Broker, BrokerError, Message};
 use crate::{
-    codec::{event::Event, json_form::JsonForm},
+    codec::{JsonForm, event::Event},
     entity::{erased_effect::BoxError, event_sourced::EventSourced},
     services::{
         projection::{Batch, ProjectionSpec, Sink, SinkError, Worker},
@@ -84,7 +84,8 @@ impl<V> Publisher<V> {
         let (kind, key) = (entity.kind(), entity.local_key());
         let subject = entity.tenant().map_or_else(|| key.to_owned(), |it| format!("{it}/{key}"));
         message.key.get_or_insert_with(|| subject.clone().into());
-        let trace = change.metadata.iter().filter(|it| matches!(it.0, "traceparent" | "tracestate"));
+        let trace =
+            change.metadata.iter().filter(|it| matches!(it.0, "traceparent" | "tracestate"));
         message.headers.extend(trace.map(|(name, value)| (name.to_owned(), value.to_owned())));
         if message.value.is_none() {
             return Ok(Some(message));
@@ -122,7 +123,8 @@ impl<V: Event> Publisher<V> {
         Self::new(broker, topic, move |change| match &change.action {
             Action::Event(event) => {
                 let name = event.schema().name;
-                let missing = || format!("the event {name:?} has no JSON form; use `Publisher::new`");
+                let missing =
+                    || format!("the event {name:?} has no JSON form; use `Publisher::new`");
                 let (_, form) = forms.iter().find(|it| it.0 == name).ok_or_else(missing)?;
                 let message = Message::json(&form.render_event(event)?)?;
                 Ok(Some(message.attribute("type", format!("{}.{name}", change.entity.kind()))))

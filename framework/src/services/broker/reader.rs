@@ -61,7 +61,11 @@ pub(super) struct Reader<'a> {
 
 impl Reader<'_> {
     /// Reads until `ending` or an operator's order, and shows each checkpoint to `observe`.
-    pub(super) async fn run(&self, ending: impl Future<Output = ()>, observe: &(dyn Fn(&View) + Sync)) {
+    pub(super) async fn run(
+        &self,
+        ending: impl Future<Output = ()>,
+        observe: &(dyn Fn(&View) + Sync),
+    ) {
         lock(&self.window).read = Checkpoint { error: None, ..self.stored.checkpoint.clone() };
         let (added, mut entities) = mpsc::unbounded_channel();
         let entities = stream::poll_fn(|context| entities.poll_recv(context));
@@ -88,7 +92,8 @@ impl Reader<'_> {
 
     async fn store_checkpoint(&self) -> Option<View> {
         let (partition, revision) = (self.partition, self.stored.revision);
-        let reach = Order::Reach { partition, revision, checkpoint: lock(&self.window).checkpoint() };
+        let reach =
+            Order::Reach { partition, revision, checkpoint: lock(&self.window).checkpoint() };
         self.node.order(Some(reach), Some(partition)).await.ok()
     }
 
@@ -122,7 +127,8 @@ impl Reader<'_> {
                 Ok((bounds, None)) => {
                     mismatched = None;
                     self.update(|read| {
-                        (read.end, read.cursor.topic_id, read.error) = (bounds.end, bounds.topic_id, None);
+                        (read.end, read.cursor.topic_id, read.error) =
+                            (bounds.end, bounds.topic_id, None);
                     });
                     let Err(error) = tokio::select! {
                         biased;
@@ -134,9 +140,15 @@ impl Reader<'_> {
                 Ok((bounds, Some(mismatch))) => {
                     if mismatched.get_or_insert(began).elapsed() >= MISMATCH_TIME {
                         let error = mismatch.describe(source, self.partition, cursor.next, bounds);
-                        tracing::error!(source = source.name, self.partition, error, "a source has stopped");
+                        tracing::error!(
+                            source = source.name,
+                            self.partition,
+                            error,
+                            "a source has stopped"
+                        );
                         return self.update(|read| {
-                            (read.end, read.error, read.is_stopped) = (bounds.end, Some(error), true);
+                            (read.end, read.error, read.is_stopped) =
+                                (bounds.end, Some(error), true);
                         });
                     }
                     None
@@ -145,7 +157,12 @@ impl Reader<'_> {
             };
             if let Some(error) = error.map(|it| brief(it.to_string())) {
                 if lock(&self.window).read.error.as_ref() != Some(&error) {
-                    tracing::warn!(source = source.name, self.partition, error, "reading from a broker failed; retrying");
+                    tracing::warn!(
+                        source = source.name,
+                        self.partition,
+                        error,
+                        "reading from a broker failed; retrying"
+                    );
                 }
                 self.update(|read| read.error = Some(error));
             }
@@ -177,21 +194,29 @@ impl Reader<'_> {
     }
 
     /// Moves records into the window, and fails like [`watch_bounds`](Self::watch_bounds).
-    async fn pump(&self, added: &mpsc::UnboundedSender<EntityId>) -> Result<Infallible, Option<BrokerError>> {
+    async fn pump(
+        &self,
+        added: &mpsc::UnboundedSender<EntityId>,
+    ) -> Result<Infallible, Option<BrokerError>> {
         let (source, mut cursor) = (&self.node.source, lock(&self.window).read.cursor);
-        let mut chunks = source.broker.read(&source.topic, self.partition, cursor.next).ready_chunks(CHUNK);
+        let mut chunks =
+            source.broker.read(&source.topic, self.partition, cursor.next).ready_chunks(CHUNK);
         loop {
             until(&self.completed, || lock(&self.window).has_room().then_some(())).await;
             // No limit applies to a record once it is sent.
             while self.node.shared.memory.admit().is_err() {
                 sleep(INTERVAL).await;
             }
-            let (mut records, mut letters, mut gap, mut failure) = (Vec::new(), Vec::new(), None, None);
+            let (mut records, mut letters, mut gap, mut failure) =
+                (Vec::new(), Vec::new(), None, None);
             for fetched in chunks.next().await.ok_or_else(closed)? {
                 let (offset, record) = match fetched {
                     Ok(Fetched::Record(record)) => (record.offset, Some(record)),
                     Ok(Fetched::End(end)) => (end, None),
-                    Err(error) => break failure = Some(error),
+                    Err(error) => {
+                        failure = Some(error);
+                        break;
+                    }
                 };
                 if offset < cursor.next {
                     continue;
@@ -209,13 +234,18 @@ impl Reader<'_> {
                 }
             }
             // Transactions and compaction leave gaps too, but retention also moves the first offset.
-            if let Some(missing) = gap && self.check_bounds().await? > missing {
+            if let Some(missing) = gap
+                && self.check_bounds().await? > missing
+            {
                 return Err(None);
             }
             self.reject(letters).await;
             let mut window = lock(&self.window);
             window.read.cursor = cursor;
-            records.into_iter().filter_map(|it| window.push(it)).for_each(|to| drop(added.send(to)));
+            records
+                .into_iter()
+                .filter_map(|it| window.push(it))
+                .for_each(|to| drop(added.send(to)));
             failure.map_or(Ok(()), Err)?;
         }
     }

@@ -14,7 +14,10 @@ use bytes::Bytes;
 use duractor_journal::EntityId;
 use futures_util::{StreamExt, stream::FuturesOrdered};
 
-use super::{progress::COMMAND_TIMEOUT, source::{MULTI_SITE, Route}};
+use super::{
+    progress::COMMAND_TIMEOUT,
+    source::{MULTI_SITE, Route},
+};
 use crate::{
     Command,
     codec::command::{decode_reply, encode_reply},
@@ -23,7 +26,9 @@ use crate::{
         erased::{DynEntity, DynState},
         erased_effect::{ErasedEffect, Options},
         error::{AskError, is_unreadable},
-        system_state::{DedupResult, Origin, Reserved, SystemRequest, SystemState, inbox::SOURCE_KIND},
+        system_state::{
+            DedupResult, Origin, Reserved, SystemRequest, SystemState, inbox::SOURCE_KIND,
+        },
     },
     runtime::{
         actor::work::is_rejection,
@@ -84,7 +89,10 @@ impl<'a> Sender<'a> {
 
     /// Sends records together, once all earlier ones are complete. If that completes none, returns
     /// the reason and the delay before the next attempt.
-    pub(super) async fn send(&mut self, records: &[Arc<Numbered>]) -> Result<Round, (String, Duration)> {
+    pub(super) async fn send(
+        &mut self,
+        records: &[Arc<Numbered>],
+    ) -> Result<Round, (String, Duration)> {
         let before = [0].into_iter().chain(records.iter().map(|it| it.number));
         let mut replies = FuturesOrdered::new();
         for (record, after) in records.iter().zip(before) {
@@ -94,7 +102,9 @@ impl<'a> Sender<'a> {
         while round.rejected.is_none()
             && let Some(mut reply) = replies.next().await
         {
-            if round.executed == 0 && let Err(error) = reply {
+            if round.executed == 0
+                && let Err(error) = reply
+            {
                 reply = self.failed(&records[0], error).await;
             }
             match reply {
@@ -109,7 +119,11 @@ impl<'a> Sender<'a> {
     }
 
     /// Gives up on a record if that is due. Returns what [`execute`] does.
-    async fn failed(&mut self, record: &Numbered, error: AskError) -> Result<Option<String>, AskError> {
+    async fn failed(
+        &mut self,
+        record: &Numbered,
+        error: AskError,
+    ) -> Result<Option<String>, AskError> {
         if matches!(error, AskError::Erased { .. }) {
             return Ok(Some(describe(record, &error)));
         }
@@ -139,7 +153,8 @@ async fn execute(
     let origin = Origin::Record { from: from.clone(), number: *number, after };
     let (origin, metadata) = (Some(Box::new(origin)), route.metadata.clone());
     let options = Options { origin, metadata, ..Options::default() };
-    let reply = dispatch(shared, &route.to, &route.call, options, (true, deadline(COMMAND_TIMEOUT)));
+    let reply =
+        dispatch(shared, &route.to, &route.call, options, (true, deadline(COMMAND_TIMEOUT)));
     Ok(abandonment(&reply.await?))
 }
 
@@ -164,7 +179,8 @@ pub(super) struct Abandon {
 }
 
 pub(super) async fn answer(inbound: Inbound<Abandon>) -> Result<Option<String>, AskError> {
-    let Inbound { shared, entity, options, command: Abandon { from, number, reason }, .. } = inbound;
+    let Inbound { shared, entity, options, command: Abandon { from, number, reason }, .. } =
+        inbound;
     let unknown = || AskError::unknown_command(entity.kind(), Abandon::NAME);
     let kind = shared.registry(entity.kind()).ok_or_else(unknown)?;
     let reply = encode_reply::<Abandon>(&Some(reason)).map_err(AskError::Codec)?;

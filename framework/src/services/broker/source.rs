@@ -11,7 +11,7 @@ use duractor_journal::{EntityId, Tenant};
 
 use super::client::{Broker, Record};
 use crate::{
-    codec::{command::Command, json_form::JsonForm, nesting::MAX_DEPTH},
+    codec::{JsonForm, command::Command, nesting::MAX_DEPTH},
     entity::{
         command_set::check_known,
         effect::Handle,
@@ -146,7 +146,8 @@ impl Source {
 
     /// Maps a record, or returns why it is a dead letter.
     pub(super) fn route(&self, record: &Record) -> Result<Option<Route>, String> {
-        let (bytes, limit) = (record.value.as_ref().map_or(0, |it| it.len()), self.max_record_bytes);
+        let (bytes, limit) =
+            (record.value.as_ref().map_or(0, |it| it.len()), self.max_record_bytes);
         if bytes > limit {
             return Err(format!("the record has {bytes} bytes, but the limit is {limit}"));
         }
@@ -224,5 +225,7 @@ fn form_of<C: Command>() -> Result<Arc<JsonForm>, String> {
     static FORMS: Mutex<BTreeMap<TypeId, Option<Arc<JsonForm>>>> = Mutex::new(BTreeMap::new());
     let trace = || JsonForm::of_command::<C>().map(Arc::new);
     let form = lock(&FORMS).entry(TypeId::of::<C>()).or_insert_with(trace).clone();
-    form.ok_or_else(|| format!("the command {:?} has no JSON form; map it with a function", C::NAME))
+    form.ok_or_else(|| {
+        format!("the command {:?} has no JSON form; map it with a function", C::NAME)
+    })
 }

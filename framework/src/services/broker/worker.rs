@@ -49,7 +49,11 @@ async fn work(source: Arc<Source>, worker: Singleton) -> Result<(), BoxError> {
         // One worker suffices to report what they all see.
         if index == 0 {
             if let Some(error) = error.as_ref().filter(|_| backoff.delay == RECONNECT.delay) {
-                tracing::warn!(source = source.name, error, "a source cannot reach its topic; retrying");
+                tracing::warn!(
+                    source = source.name,
+                    error,
+                    "a source cannot reach its topic; retrying"
+                );
             }
             shown.update(|it| it.is_failing = error.is_some() && backoff.delay == backoff.max);
             let _ = node.order(Some(Order::Fail(error)), Some(u32::MAX)).await;
@@ -111,10 +115,13 @@ async fn read(node: Attached, worker: Singleton, partition: u32, permits: Arc<Se
     let (source, local) = (&node.source, node.shared.state::<LocalSources>());
     let (shown, counters) = (local.show(&source.name), local.counters(&source.name));
     let observe = |view: &View| {
-        let Some((Partition { checkpoint, .. }, letters)) = view.partitions.get(&partition) else { return };
+        let Some((Partition { checkpoint, .. }, letters)) = view.partitions.get(&partition) else {
+            return;
+        };
         source.broker.report(&source.name, &source.topic, partition, checkpoint.cursor.next);
         let lag = checkpoint.end.saturating_sub(checkpoint.cursor.next);
-        let (is_failing, is_paused) = (checkpoint.error.is_some() || checkpoint.stuck.is_some(), view.is_paused);
+        let (is_failing, is_paused) =
+            (checkpoint.error.is_some() || checkpoint.stuck.is_some(), view.is_paused);
         shown.update(|it| *it = Readings { lag, letters: *letters, is_failing, is_paused });
     };
     let mut order = None;
@@ -149,10 +156,11 @@ async fn read(node: Attached, worker: Singleton, partition: u32, permits: Arc<Se
             bounds = idle => bounds,
         };
         // The lag grows meanwhile.
-        order = stored.zip(bounds).map(|((Partition { revision, mut checkpoint, .. }, _), bounds)| {
-            (checkpoint.end, checkpoint.stuck) = (bounds.end, None);
-            checkpoint.error.take_if(|_| !checkpoint.is_stopped);
-            Order::Reach { partition, revision, checkpoint }
-        });
+        order =
+            stored.zip(bounds).map(|((Partition { revision, mut checkpoint, .. }, _), bounds)| {
+                (checkpoint.end, checkpoint.stuck) = (bounds.end, None);
+                checkpoint.error.take_if(|_| !checkpoint.is_stopped);
+                Order::Reach { partition, revision, checkpoint }
+            });
     }
 }

@@ -14,7 +14,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     codec::CodecError,
-    entity::{error::AskError, full_outbox::outbox_in, metadata::Metadata, system_state::{Origin, inbox::SOURCE_KIND}},
+    entity::{
+        error::AskError,
+        full_outbox::outbox_in,
+        metadata::Metadata,
+        system_state::{Origin, inbox::SOURCE_KIND},
+    },
     net::framing::{Rejection, open, pack, short, unpack},
 };
 
@@ -284,7 +289,9 @@ impl Sender {
     /// Returns the sender of a delivery or a record.
     pub(super) fn of(origin: &Origin) -> Option<Self> {
         let (from, number, since, wants_reply) = match origin {
-            Origin::Delivery { from, number, since, wants_reply } => (from, *number, since.0, *wants_reply),
+            Origin::Delivery { from, number, since, wants_reply } => {
+                (from, *number, since.0, *wants_reply)
+            }
             Origin::Record { from, number, after } => (from, *number, *after, false),
             _ => return None,
         };

@@ -7,6 +7,7 @@ mod archive;
 mod coordinators;
 mod growing;
 mod pairs;
+mod sources;
 mod split;
 mod trees;
 mod waiters;

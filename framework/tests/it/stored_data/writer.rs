@@ -14,8 +14,8 @@ use super::{
         Account, App, Counter, DEPOSITS, Deposit, INCREMENTS, Increment, Mode, SEGMENT_BYTES,
         SHARDS, StartWork, TIMEOUT, digest, request_id,
     },
-    archive, assert_has_sealed_and_active_files, coordinators, member_dir, pairs, shut_down, trees,
-    until, waiters, work,
+    archive, assert_has_sealed_and_active_files, coordinators, member_dir, pairs, shut_down,
+    sources, trees, until, waiters, work,
 };
 
 #[tokio::test]
@@ -36,6 +36,7 @@ async fn write_fixture() {
     save(format!("{prefix}-waiters.bin"), waiters::write).await;
     save(format!("{prefix}-metadata.bin"), waiters::write_metadata).await;
     save(format!("{prefix}-trees.bin"), trees::write).await;
+    save(format!("{prefix}-sources.bin"), sources::write).await;
 }
 
 /// Writes a fixture, unless its file has contents already.

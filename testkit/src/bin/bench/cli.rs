@@ -59,6 +59,7 @@ pub(crate) enum Benchmark {
     Soak(Soak),
     Commands(Commands),
     Steady(Steady),
+    Broker(Broker),
     Compare(Compare),
     Failover(Failover),
     Handoff(Handoff),
@@ -243,6 +244,26 @@ pub(crate) struct Steady {
     /// Number of hot entities.
     #[arg(long, default_value_t = 10_000, value_parser = count)]
     pub entities: usize,
+    #[command(flatten)]
+    pub groups: GroupArgs,
+}
+
+/// A source and a publisher on three nodes, with a real broker.
+///
+/// Build with the feature `kafka` or `nats`, and set DURACTOR_KAFKA_SERVERS or DURACTOR_NATS_URL.
+/// The topics `bench-in` and `bench-out` must be new. `.ci/brokers/run bench` does all that.
+///
+/// `published` compares 64 callers of 10,000 entities with and without a publisher. `backlog`
+/// compares a source with those callers, and `one entity` with one caller. `memory` compares the
+/// largest node after the backlog, with and without nine times as many records waiting.
+#[derive(Debug, Args)]
+pub(crate) struct Broker {
+    /// Number of records in the backlog.
+    #[arg(long, default_value_t = 1_000_000, value_parser = count)]
+    pub records: usize,
+    /// Duration of each load of callers, in seconds.
+    #[arg(long, default_value_t = 15.0, value_parser = seconds)]
+    pub seconds: f64,
     #[command(flatten)]
     pub groups: GroupArgs,
 }

@@ -122,6 +122,7 @@ pub(crate) async fn perform(run: &Run, benchmark: &Benchmark) -> Result<(), Fail
         Benchmark::All(args) => all::run(run, args).await,
         Benchmark::Commands(args) => cluster::commands::run(run, args).await,
         Benchmark::Steady(args) => cluster::steady::run(run, args).await,
+        Benchmark::Broker(args) => cluster::broker::run(run, args).await,
         Benchmark::Compare(args) => cluster::compare::run(run, args).await,
         Benchmark::Failover(args) => cluster::failover::run(run, args).await,
         Benchmark::Handoff(args) => cluster::handoff::run(run, args).await,

@@ -171,8 +171,10 @@ impl Contents {
     /// Like [`check_prefix_of`](Self::check_prefix_of), for each diary alone.
     pub(crate) fn check_diaries(&self, original: &Self, is_paused: bool) -> Checked {
         let ordered = |entries: &[Entry]| -> Vec<Entry> {
-            let is_ordered =
-                |it: &Entry| is_paused || !matches!(it, Entry::Took { .. } | Entry::Answered(_) | Entry::Consumed(_));
+            let is_ordered = |it: &Entry| {
+                is_paused
+                    || !matches!(it, Entry::Took { .. } | Entry::Answered(_) | Entry::Consumed(_))
+            };
             entries.iter().copied().filter(is_ordered).collect()
         };
         for (diary, both) in self.diaries.iter().zip(&original.diaries).enumerate() {

@@ -41,8 +41,12 @@ impl From<SourceError> for ApiError {
     fn from(error: SourceError) -> Self {
         match error {
             SourceError::Ask(error) => error.into(),
-            SourceError::Unknown(_) | SourceError::NoPartition => ErrorCode::NotFound.because(error),
-            SourceError::Broker(BrokerError::Unavailable(_)) => ErrorCode::Unavailable.because(error),
+            SourceError::Unknown(_) | SourceError::NoPartition => {
+                ErrorCode::NotFound.because(error)
+            }
+            SourceError::Broker(BrokerError::Unavailable(_)) => {
+                ErrorCode::Unavailable.because(error)
+            }
             _ => ErrorCode::Rejected.because(error),
         }
     }
@@ -156,9 +160,11 @@ async fn discard_dead_records(
 
 fn counted(count: u64, record: Option<RecordPlace>, what: &str) -> ApiResult<Done> {
     match record {
-        Some(RecordPlace { partition, offset }) if count == 0 => Err(ErrorCode::NotFound.because(format!(
-            "offset {offset} of partition {partition} is not a dead letter, or is being retried"
-        ))),
+        Some(RecordPlace { partition, offset }) if count == 0 => {
+            Err(ErrorCode::NotFound.because(format!(
+                "offset {offset} of partition {partition} is not a dead letter, or is being retried"
+            )))
+        }
         _ => done(format!("dead letters {what}: {count}")),
     }
 }
@@ -171,7 +177,10 @@ fn info(status: SourceStatus, user: &User) -> SourceInfo {
         dead_letters: it.dead_letters,
         error: it.error.clone().or_else(|| {
             let (offset, reason) = it.stuck.as_ref()?;
-            Some(format!("the record at offset {offset} is being retried: {}", visible(reason, user).0))
+            Some(format!(
+                "the record at offset {offset} is being retried: {}",
+                visible(reason, user).0
+            ))
         }),
         stopped: it.is_stopped,
     };

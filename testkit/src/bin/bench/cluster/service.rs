@@ -7,6 +7,7 @@ use duractor_testkit::process::{Application, WholeNode};
 use super::{
     caller::{self, Caller},
     slow_disk::Slow,
+    topics::{self, IN, OUT},
     watchers::Watchers,
 };
 use crate::{
@@ -60,6 +61,11 @@ pub(super) enum Order {
     EndWatches,
     /// Resume or pause the read model.
     Project(bool),
+    PausePublisher,
+    /// Resume or pause the source.
+    Consume(bool),
+    /// Respond with the source's lag.
+    Lag,
     /// Add this many milliseconds to each sync.
     SlowSyncs(u64),
     /// Block every Tokio worker for half a second.
@@ -140,7 +146,7 @@ impl Application for Service {
         }
         let mut notes = Notes::default();
         notes.settings.snapshot_every = has(SNAPSHOTS).then_some(100);
-        let builder = builder.register(notes);
+        let builder = topics::register(builder.register(notes), &roles);
         match has(READER) {
             true => with_tallies(builder, self.model.get_or_init(ReadModel::new)),
             false => builder,
@@ -172,6 +178,10 @@ impl Application for Service {
                 Order::Watch(count) => self.watchers.start(&node, count).await?,
                 Order::Project(true) => node.node.projections().resume(NAME).await?,
                 Order::Project(false) => node.node.projections().pause(NAME).await?,
+                Order::PausePublisher => node.node.projections().pause(OUT).await?,
+                Order::Consume(true) => node.node.sources().resume(IN).await?,
+                Order::Consume(false) => node.node.sources().pause(IN).await?,
+                Order::Lag => return Ok(node.node.sources().status(IN).await?.lag().into()),
                 Order::SlowSyncs(ms) => self.sync_delay_ms.store(ms, Relaxed),
                 Order::Block => {
                     let block =

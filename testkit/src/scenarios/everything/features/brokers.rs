@@ -44,7 +44,8 @@ impl Feature for Brokers {
     fn register(&self, _: &World, _: &Process, builder: NodeBuilder) -> NodeBuilder {
         let publisher = Publisher::new(self.0.clone(), "out", |change| {
             let both = change.event().zip(entities::diary_of(&change.entity));
-            let message = |(entry, diary): (_, usize)| Ok(Message::json(entry)?.key(diary.to_string()));
+            let message =
+                |(entry, diary): (_, usize)| Ok(Message::json(entry)?.key(diary.to_string()));
             both.map(message).transpose()
         });
         let publisher = ProjectionSpec::new("published", entities::query::<0>(), publisher);

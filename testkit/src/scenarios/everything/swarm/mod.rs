@@ -316,7 +316,7 @@ impl Swarm {
     pub(crate) async fn settled(&self, world: &World) -> Checked<Contents> {
         let attempt = async || {
             let read = self.read(world).await;
-            let pending = |contents: &Contents| {
+            let pending = |contents: &Contents| -> Checked<_> {
                 let record = contents.unconsumed(&self.state().records)?;
                 Ok(contents.undelivered()?.or(record.filter(|_| world.has(Name::Brokers))))
             };
