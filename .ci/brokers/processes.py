@@ -1,5 +1,6 @@
 """Groups of processes on free loopback ports, and the nodes of the `orders` example."""
 
+import atexit
 import json
 import os
 import socket
@@ -55,6 +56,8 @@ class Group:
         self.running: dict[int, subprocess.Popen[bytes]] = {}
 
     def __enter__(self) -> Self:
+        # An interrupted test does not leave its contexts.
+        atexit.register(self.__exit__)
         for index in range(len(self.commands)):
             self.start(index)
         return self

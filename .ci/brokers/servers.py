@@ -102,6 +102,10 @@ class Kafka(Group):
         if topic in self.admin.list_topics(timeout=60).topics:
             self.admin.delete_topics([topic])[topic].result()
 
+    def is_whole(self) -> bool:
+        topics = self.admin.list_topics(timeout=5).topics.values()
+        return all(len(it.isrs) == self.count for topic in topics for it in topic.partitions.values())
+
     def expire(self, count: int) -> None:
         for deleted in self.admin.delete_records([TopicPartition("deposits", 0, count)]).values():
             deleted.result()
@@ -174,6 +178,10 @@ class Nats(Group):
     def delete(self, topic: str) -> None:
         if any(it.config.name == topic for it in self.call(lambda it: it.streams_info())):
             self.call(lambda it: it.delete_stream(topic))
+
+    def is_whole(self) -> bool:
+        clusters = [self.call(lambda it: it.stream_info(name)).cluster for name in ["deposits", "account-events"]]
+        return all(it.leader and all(replica.current for replica in it.replicas) for it in clusters)
 
     def expire(self, count: int) -> None:
         self.call(lambda it: it.purge_stream("deposits", seq=count + 1))

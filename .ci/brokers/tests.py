@@ -160,6 +160,7 @@ class Cases(unittest.TestCase):
         for step in range(6):
             group = [orders, broker][step % 2]
             passes((2 * step + 1) / 14)
+            until("all replicas of the broker are in sync", broker.is_whole)
             group.kill(step // 2)
             passes((2 * step + 2) / 14)
             group.start(step // 2)

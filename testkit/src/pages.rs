@@ -25,6 +25,7 @@ pages! {
     ReadModels: "guides/read-models.md",
     Projections: "guides/projections.md",
     Sinks: "guides/sinks.md",
+    Brokers: "guides/brokers.md",
     Gateway: "guides/gateway.md",
     Tenants: "guides/tenants.md",
     Deleting: "guides/deleting.md",

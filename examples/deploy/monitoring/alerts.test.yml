@@ -496,6 +496,32 @@ tests:
           - {labels: '{alertname="DuractorProjectionLagging"}', value: 1}
           - {labels: '{alertname="DuractorProjectionDeadLetters"}', value: 1}
 
+  - name: A busy source, and one that stops
+    interval: 1m
+    input_series:
+      - series: 'duractor_source_lag_records{job="duractor", instance="a", source="busy"}'
+        values: 5000+0x40
+      - series: 'duractor_source_records_total{job="duractor", instance="a", source="busy"}'
+        values: 0+60000x40
+      - series: 'duractor_source_lag_records{job="duractor", instance="a", source="s"}'
+        values: 0+0x9 100+100x30
+      - series: 'duractor_source_records_total{job="duractor", instance="a", source="s"}'
+        values: 0+100x9 900+0x30
+      - series: 'duractor_source_failing{job="duractor", instance="a", source="s"}'
+        values: 0+0x9 1+0x30
+      - series: 'duractor_source_dead_letters{job="duractor", instance="a", source="s"}'
+        values: 0+0x9 1+0x30
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing", alertname=~"DuractorSource.*"}
+        eval_time: 9m
+        exp_samples: []
+      - expr: sum by (alertname) (ALERTS{alertstate="firing", alertname=~"DuractorSource.*"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="DuractorSourceFailing"}', value: 1}
+          - {labels: '{alertname="DuractorSourceLagging"}', value: 1}
+          - {labels: '{alertname="DuractorSourceDeadLetters"}', value: 1}
+
   - name: Work that stays paused
     interval: 1m
     input_series:

@@ -285,6 +285,30 @@ groups:
           summary: "The projection {{ $labels.projection }} has parked events."
           runbook_url: docs/operating/runbooks.md#duractorprojectiondeadletters
 
+      - alert: DuractorSourceFailing
+        expr: max by (job, source) (duractor_source_failing) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The source {{ $labels.source }} keeps failing, and its records are waiting."
+          runbook_url: docs/operating/runbooks.md#duractorsourcefailing
+
+      - alert: DuractorSourceLagging
+        expr: sum by (job, source) (duractor_source_lag_records) > 60 * sum by (job, source) (rate(duractor_source_records_total[5m]))
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The source {{ $labels.source }} is more than a minute behind, with {{ $value }} records waiting."
+          runbook_url: docs/operating/runbooks.md#duractorsourcelagging
+
+      - alert: DuractorSourceDeadLetters
+        expr: sum by (job, source) (duractor_source_dead_letters) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The source {{ $labels.source }} has records that it could not execute."
+          runbook_url: docs/operating/runbooks.md#duractorsourcedeadletters
+
       - alert: DuractorBackupStale
         expr: min by (job) (duractor_backup_age_seconds) > 300
         for: 1m

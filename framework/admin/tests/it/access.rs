@@ -25,6 +25,7 @@ fn allowed(method: &str, path: &str) -> &'static [&'static str] {
             "/take-over",
             "/split",
             "/clean",
+            "/seek",
             "/confirm-move",
         ]) =>
         {

@@ -31,7 +31,13 @@ where
     for (name, value) in missing.into_iter().chain(required) {
         config.set(*name, *value);
     }
-    config.set_log_level(RDKafkaLogLevel::Critical);
+    // The callers report errors once, whereas the client logs each attempt. The property applies
+    // while the client is created.
+    let (level, number) = match config.get("debug") {
+        Some(_) => (RDKafkaLogLevel::Debug, "7"),
+        None => (RDKafkaLogLevel::Critical, "2"),
+    };
+    config.set_log_level(level).set("log_level", number);
     match config.create_with_context(LastError::default()) {
         Ok(client) => Ok(Detached(Some(client))),
         Err(KafkaError::ClientCreation(reason)) => Err(BrokerError::Unavailable(reason)),

@@ -167,13 +167,21 @@ impl Broker for Kafka {
     }
 
     fn bounds<'a>(&'a self, topic: &'a str, partition: u32) -> BrokerFuture<'a, Bounds> {
-        Box::pin(self.request(topic, move |client, topic| {
+        let bounds = self.request(topic, move |client, topic| {
             let (first, end) = client.fetch_watermarks(topic, partition as i32, TIMEOUT)?;
             let known = u64::try_from(first).ok().zip(u64::try_from(end).ok());
             let (first, end) = known.ok_or(KafkaError::MetadataFetch(Code::OffsetNotAvailable))?;
             // The client has no safe call for a topic's id.
             Ok(Bounds { first, end, topic_id: None })
-        }))
+        });
+        Box::pin(async move {
+            match bounds.await {
+                Err(BrokerError::NotFound(_)) if partition < self.partitions(topic).await? => {
+                    Err(BrokerError::Unavailable(format!("partition {partition} has no leader")))
+                }
+                bounds => bounds,
+            }
+        })
     }
 
     fn read(

@@ -28,10 +28,10 @@ fn bad_records_become_dead_letters_and_their_partition_continues() {
         broker.send(IN, &"k".repeat(10_000), "1");
         broker.send(IN, "ann", "[".repeat(100_000));
         send(&world, "ann", [1, POISON, 2]);
-        let erased = world.node(1).unwrap().entity::<List>("erased").unwrap();
+        let erased = world.node(1).unwrap().entity::<List>("bob").unwrap();
         erased.ask(Push(1)).await.unwrap();
         erased.erase().await.unwrap();
-        send(&world, "erased", [1]);
+        send(&world, "bob", [1]);
         assert_list(&world, "ann", [1, 2]).await;
 
         let found = letters(&world).await;

@@ -140,7 +140,7 @@ fn stuck_receiver_stops_the_fetching_and_an_outage_stops_no_command() {
         .await;
         assert_mentions(&down.error.unwrap(), &["the broker is unavailable"]);
         world.ask::<List, _>("b", Push(1)).await.unwrap();
-        world.advance(secs(600)).await;
+        world.advance(secs(300)).await;
         assert_mentions(&sources(&world).local_problems().concat(), &["is failing"]);
         world.broker().set_down(false);
         let up =
