@@ -144,7 +144,7 @@ class Nats(Group):
         seed = nkeys.encode_seed(os.urandom(32), nkeys.PREFIX_BYTE_USER)
         (self.dir / "seed").write_bytes(b"\xef\xbb\xbf" + seed + b"\r\n")
         (self.dir / "secure.conf").write_text(f"""
-            include 0.conf
+            include "./0.conf"
             tls {{ ca_file: "{self.dir}/ca.pem", cert_file: "{self.dir}/cert.pem", key_file: "{self.dir}/key.pem"
                 verify: true }}
             authorization {{ users: [{{ user: orders, password: "{PASSWORD}" }},
@@ -181,7 +181,7 @@ class Nats(Group):
 
     def is_whole(self) -> bool:
         clusters = [self.call(lambda it: it.stream_info(name)).cluster for name in ["deposits", "account-events"]]
-        return all(it.leader and all(replica.current for replica in it.replicas) for it in clusters)
+        return all(it.leader and all(replica.current and not replica.offline for replica in it.replicas) for it in clusters)
 
     def expire(self, count: int) -> None:
         self.call(lambda it: it.purge_stream("deposits", seq=count + 1))

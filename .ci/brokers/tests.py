@@ -143,13 +143,12 @@ class Cases(unittest.TestCase):
         for topic in ["deposits", "account-events"]:
             broker.create(topic, 6)
         orders = self.enterContext(Orders([f"--{broker.name}", broker.address], 3))
-        expected, counts, rng = Counter[str](), Counter[str](), random.Random(0)
+        expected, rng = Counter[str](), random.Random(0)
 
         def records() -> Iterator[tuple[str, str]]:
             for _ in range(DEPOSITS):
                 customer, cents = f"c{rng.randrange(1_000)}", rng.randint(1, 1_000)
                 expected[customer] += cents
-                counts[customer] += 1
                 yield customer, f'{{"cents": {cents}}}'
 
         def passes(share: float) -> None:
@@ -162,6 +161,7 @@ class Cases(unittest.TestCase):
             passes((2 * step + 1) / 14)
             until("all replicas of the broker are in sync", broker.is_whole)
             group.kill(step // 2)
+            until("the other brokers have noticed", lambda: group is orders or not broker.is_whole())
             passes((2 * step + 2) / 14)
             group.start(step // 2)
         producer.join()
@@ -169,14 +169,16 @@ class Cases(unittest.TestCase):
         for customer, cents in expected.items():
             self.assertEqual(until("the account is read", lambda: orders.balance(customer)), cents, customer)
 
-        found, seen, repeats, events = Counter[str](), Counter[str](), 0, broker.events()
-        for _ in range(DEPOSITS):
-            while int((it := next(events)).event.get_extension("sequence")) <= seen[it.key]:
+        found, newest, seen, repeats, events = Counter[str](), dict[str, str](), set[str](), 0, broker.events()
+        while len(seen) < DEPOSITS:
+            if (it := next(events)).event.get_id() in seen:
                 repeats += 1
-            seen[it.key] += 1
+                continue
+            seen.add(it.event.get_id())
             found[it.key] += it.event.get_data()["cents"]
-            self.assertEqual(int(it.event.get_extension("sequence")), seen[it.key], "an event has passed another")
-        self.assertEqual((found, seen, orders.source()["dead_letters"]), (expected, counts, 0))
+            self.assertGreater(sequence := it.event.get_extension("sequence"), newest.get(it.key, ""))
+            newest[it.key] = sequence
+        self.assertEqual((found, orders.source()["dead_letters"]), (expected, 0))
         print(f"{DEPOSITS} deposits were exact, and {repeats} events were repeated", file=sys.stderr)
 
 
@@ -190,6 +192,8 @@ class KafkaTests(Cases):
     def test_mutual_tls_with_scram_works_and_a_wrong_password_stays_secret(self) -> None:
         self.broker.produce(deposits(5))
         self.check_passwords()
+        (file := self.broker.dir / "java.properties").write_text(f"\ufeff# Java\r\nsasl.password: {PASSWORD}\r\n")
+        self.secure_orders(password="replaced", properties_file=str(file)).expect_balance("ann", 5)
 
     def test_only_committed_transactions_take_effect(self) -> None:
         orders, producer = self.orders(), Producer(self.broker.client | {"transactional.id": "test"})
@@ -250,7 +254,8 @@ class NatsTests(Cases):
         self.broker.produce(deposits(1, 2, 4, 8))
         for sequence in [2, 4]:
             self.broker.call(lambda it: it.delete_msg("deposits", sequence))
-        self.orders().expect_balance("ann", 5)
+        (orders := self.orders()).expect_balance("ann", 5)
+        self.assertIn("messages were deleted", orders.log())
 
     def test_work_queue_is_refused(self) -> None:
         self.broker.delete("deposits")

@@ -47,6 +47,7 @@ pub(crate) fn all() -> Services {
         Box::<site::SiteService>::default(),
         Box::new(lineage::LineageService),
         Box::<projection::ProjectionService>::default(),
+        Box::<broker::BrokerService>::default(),
         Box::<singleton::SingletonService>::default(),
         Box::<actor::ActorService>::default(),
         Box::<leader::LeaderService>::default(),
@@ -59,7 +60,6 @@ pub(crate) fn all() -> Services {
         Box::new(tier::TierService),
         Box::<activity::ActivityService>::default(),
         Box::new(workflow::WorkflowService),
-        Box::<broker::BrokerService>::default(),
         #[cfg(test)]
         Box::<toy::ToyService>::default(),
     ])

@@ -43,10 +43,13 @@ pub(super) fn of<'a>(
     let file = SettingError::read("kafka.properties_file", &section.properties_file)?;
     for (number, line) in (1..).zip(file.iter().flat_map(|it| it.lines()).map(str::trim)) {
         if !line.is_empty() && !line.starts_with(['#', '!']) {
-            let invalid =
-                || SettingError::new("kafka.properties_file", format!("line {number} has no `=`"));
-            let (name, value) = line.split_once('=').ok_or_else(invalid)?;
-            set(&mut config, name.trim(), value.trim())?;
+            // As in Java, a name ends at the first of these.
+            let invalid = || {
+                SettingError::new("kafka.properties_file", format!("line {number} has no value"))
+            };
+            let (name, _) = line.split_once(['=', ':', ' ', '\t']).ok_or_else(invalid)?;
+            let value = line[name.len()..].trim_start();
+            set(&mut config, name, value.strip_prefix(['=', ':']).unwrap_or(value).trim())?;
         }
     }
     properties.into_iter().try_for_each(|(name, value)| set(&mut config, name, value))?;

@@ -68,6 +68,15 @@ impl Reader {
         if info.consumer_sequence != self.received {
             return Err(unavailable("a message was lost in transit"));
         }
+        if info.stream_sequence > self.unread.start {
+            let (stream, from, to) = (info.stream, self.unread.start, info.stream_sequence - 1);
+            tracing::warn!(
+                stream,
+                from,
+                to,
+                "messages were deleted from the stream before this read"
+            );
+        }
         (self.unread.start, self.may_be_at_end) = (info.stream_sequence + 1, info.pending == 0);
         let mut record = Record::default();
         (record.offset, record.key) = (info.stream_sequence, subject::key(&message.subject));

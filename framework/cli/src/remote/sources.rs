@@ -128,7 +128,10 @@ impl Remote<'_> {
             C::Seek { source, to, partition, replay, flags } => {
                 let warning = match replay {
                     true => "The records from the new position on take effect again.",
-                    false => "The unread records before the new position never take effect.",
+                    false => {
+                        "The unread records before the new position never take effect. In a \
+                         recreated topic, the dead letters from that position on are discarded."
+                    }
                 };
                 self.out.confirm(flags.yes, warning, "seek")?;
                 let request = SeekRequest { reason: flags.why.text(), partition, to, replay };

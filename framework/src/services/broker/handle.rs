@@ -106,7 +106,7 @@ pub enum SourceError {
     /// The position would move back, and that was not allowed.
     #[error(
         "partition {partition} would execute the records from offset {from} a second time; if you \
-         want that, allow a replay"
+         want that, allow a replay with `--replay`"
     )]
     WouldReplay {
         /// The partition.

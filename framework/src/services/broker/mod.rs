@@ -20,7 +20,7 @@ mod source;
 mod window;
 mod worker;
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 pub use self::{
     client::{Bounds, Broker, BrokerError, BrokerFuture, Fetched, Message, Record},
@@ -52,6 +52,11 @@ impl Service for BrokerService {
     }
 
     fn check(&mut self, declared: &Declarations) -> Result<(), NodeError> {
+        let mut names = BTreeSet::new();
+        if let Some(source) = self.sources.iter().find(|it| !names.insert(&it.name)) {
+            let reason = "another source has this name; set one with `Source::name`".to_owned();
+            return Err(NodeError::InvalidSource { name: source.name.clone(), reason });
+        }
         self.sources.iter().try_for_each(|source| source.check(&declared.kinds))
     }
 }

@@ -5,6 +5,8 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
+use duractor_journal::Tenant;
+
 use super::client::{Broker, BrokerError, Message};
 use crate::{
     codec::{JsonForm, event::Event},
@@ -42,9 +44,9 @@ pub fn publish<E: EventSourced>(
 /// | `id` | The entity's key, the sequence number and the time, which are the same in every attempt |
 /// | `source` | `/duractor/KIND` |
 /// | `type` | `KIND.changed`, `KIND.deleted` or `KIND.erased` |
-/// | `subject` | The entity's key, as `TENANT/KEY` in a named tenant. It is also the message's key. |
+/// | `subject` | The entity's key, as `TENANT/KEY` in a named tenant or if it has a slash. It is also the message's key. |
 /// | `time` | When the event was written |
-/// | `sequence` | The event's sequence number in 20 digits |
+/// | `sequence` | The event's sequence number in 20 digits. It increases, but has gaps. |
 ///
 /// It also gets the headers `traceparent` and `tracestate` if the event's command had a trace. A
 /// tombstone has no attributes, because it is not a CloudEvent.
@@ -82,7 +84,10 @@ impl<V> Publisher<V> {
         let Some(mut message) = rendered else { return Ok(None) };
         let Change { entity, seq, timestamp, .. } = change;
         let (kind, key) = (entity.kind(), entity.local_key());
-        let subject = entity.tenant().map_or_else(|| key.to_owned(), |it| format!("{it}/{key}"));
+        let subject = match entity.tenant().is_some() || key.contains('/') {
+            true => format!("{}/{key}", Tenant::of(entity).as_str()),
+            false => key.to_owned(),
+        };
         message.key.get_or_insert_with(|| subject.clone().into());
         let trace =
             change.metadata.iter().filter(|it| matches!(it.0, "traceparent" | "tracestate"));

@@ -239,6 +239,13 @@ impl Reader<'_> {
             {
                 return Err(None);
             }
+            // Without a stored hash, a successor could not tell that the topic was replaced.
+            if cursor.last.is_some() && lock(&self.window).read.cursor.last.is_none() {
+                self.update(|read| read.cursor.last = cursor.last);
+                while self.store_checkpoint().await.is_none() {
+                    sleep(INTERVAL).await;
+                }
+            }
             self.reject(letters).await;
             let mut window = lock(&self.window);
             window.read.cursor = cursor;

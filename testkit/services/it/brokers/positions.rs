@@ -39,6 +39,23 @@ fn recreated_topic_stops_the_source_whether_it_is_shorter_or_longer() {
 }
 
 #[test]
+fn topic_that_is_recreated_just_after_its_first_record_stops_the_source() {
+    on_one_node(async |world| {
+        caught_up(&world).await;
+        send(&world, "a", [1]);
+        while list(&world, "a").await.is_empty() {
+            world.advance(millis(5)).await;
+        }
+        world.crash(1);
+        world.broker().create_topic(IN, 1);
+        send(&world, "a", [2]);
+        world.restart(1);
+        world.advance(secs(2)).await;
+        assert_mentions(&stopped(&world).await, &["was recreated"]);
+    });
+}
+
+#[test]
 fn broker_that_has_lost_acknowledged_records_stops_the_source() {
     on_one_node(async |world| {
         send(&world, "a", 0..10);

@@ -60,6 +60,20 @@ fn event_is_a_cloud_event_that_continues_the_trace_of_its_record() {
 }
 
 #[test]
+fn entities_of_different_tenants_have_different_keys() {
+    passes(sim().nodes(1), 1, async |world: World| {
+        let node = world.node(1).unwrap();
+        let acme = node.tenant(duractor::Tenant::new("acme").unwrap());
+        for list in [acme.entity::<List>("ann"), node.entity("acme/ann")] {
+            list.unwrap().ask(Push(1)).await.unwrap();
+        }
+        let records = published(&world, 2).await;
+        let keys: BTreeSet<_> = records.iter().map(|it| it.key_text().unwrap()).collect();
+        assert_eq!(keys, ["acme/ann", "default/acme/ann"].into());
+    });
+}
+
+#[test]
 fn repeated_messages_keep_their_ids_and_a_restore_reuses_none() {
     passes(sim(), 1, async |world: World| {
         let push = async |numbers: std::ops::Range<u64>| {

@@ -225,3 +225,16 @@ fn source_waits_for_the_level_of_all_members() {
         assert_list(&world, "a", [1]).await;
     });
 }
+
+#[tokio::test]
+async fn invalid_sources_are_refused_at_the_start() {
+    let source = || Source::json::<List, Push>(duractor_testkit::sim::SimBroker::new(0), IN);
+    let dir = tempfile::tempdir().unwrap();
+    for (builder, reason) in [
+        (Node::builder(dir.path()), "\"list\""),
+        (Node::builder(dir.path()).register(List).source(source()), "`Source::name`"),
+    ] {
+        let error = builder.source(source()).start().await.err().unwrap();
+        assert_mentions(&error.to_string(), &["the source \"in\" is invalid", reason]);
+    }
+}

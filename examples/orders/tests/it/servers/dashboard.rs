@@ -183,6 +183,9 @@ async fn operator_watches_inspects_and_drains() {
     }
     browser.screenshot("projections").await;
 
+    browser.touch("nav [href='#sources']", None).await;
+    browser.shows("This node has no sources").await;
+
     browser.touch("nav [href='#audit']", None).await;
     browser.shows("POST /api/v1/cluster/nodes/2/resume").await;
     browser.shows(MARKUP).await;

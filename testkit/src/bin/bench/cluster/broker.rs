@@ -29,7 +29,7 @@ pub(crate) async fn run(run: &Run, args: &cli::Broker) -> Result {
     let row = |case: &str| cluster_row("broker", NODES, &args.groups).with("case", case);
     let print = |row: Row, rate: f64, direct: f64| {
         let row = row.number("per_s", rate).number("direct_per_s", direct);
-        run.print(row.number("ratio", rate / direct), rate, probes.clone())
+        run.print(row.number("over_direct", rate / direct), rate, probes.clone())
     };
     let filled = async |role| -> Result<Arc<Cluster>> {
         let cluster = start(run, &run.new_dir()?, &args.groups, Features::None, &[role]).await?;
@@ -68,7 +68,7 @@ pub(crate) async fn run(run: &Run, args: &cli::Broker) -> Result {
     consume(&cluster, 10 * records, 9 * records).await?;
     let waiting = rss_mb(&cluster);
     let row = row("memory").number("rss_mb", waiting).number("none_waiting_mb", none_waiting);
-    run.print(row.number("ratio", waiting / none_waiting), rate, probes)?;
+    run.print(row.number("over_none_waiting", waiting / none_waiting), rate, probes)?;
     cluster.shutdown().await
 }
 
