@@ -55,6 +55,7 @@ pub(crate) enum Benchmark {
     Spawn(Spawn),
     Backlog(Backlog),
     Steps(Steps),
+    Instructions(Instructions),
     Open(Open),
     Soak(Soak),
     Commands(Commands),
@@ -521,6 +522,22 @@ pub(crate) struct Backlog {
     pub calls: usize,
 }
 
+/// Instructions per command, counted by Valgrind's callgrind, which must be installed.
+///
+/// 64 callers send commands with request ids to a simulated cluster with one shard. The count is
+/// that of all nodes together. It includes the simulator, but not TLS, the links or the kernel. The
+/// cases are one node, the owner of three, another node of three, and at the owner a new and a
+/// passivated entity.
+#[derive(Debug, Args)]
+pub(crate) struct Instructions {
+    /// Fail if a count exceeds its limit. Give one for each case.
+    #[arg(long, value_delimiter = ',')]
+    pub at_most: Vec<usize>,
+    /// Keep the profiles in this directory, for callgrind_annotate.
+    #[arg(long, value_name = "DIR")]
+    pub profiles: Option<PathBuf>,
+}
+
 /// Workflows: the cost of one step, by the size of its run.
 ///
 /// One run at a time calls an activity that returns at once. `cpu_us` is the process's CPU time per
@@ -902,6 +919,7 @@ pub(crate) struct Chart {
 pub(crate) enum Child {
     Spawn { folder: PathBuf, entities: usize },
     Open { folder: PathBuf },
+    Instructions,
     Restore { folder: PathBuf },
     Project { folder: PathBuf, events: usize, entities: usize, encrypt: u8 },
     Primary { folder: PathBuf, address: std::net::SocketAddr, nodes: u32, seconds: f64 },

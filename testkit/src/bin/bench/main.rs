@@ -15,7 +15,7 @@
 //! | `load` | opening and filling a log |
 //! | `entity` | the entity used by the benchmarks, and a node that hosts it |
 //! | `in_process` | nodes and clusters in this process |
-//! | `append`, `ask`, `replay`, `recover`, `files`, `scale`, `spawn`, `backlog`, `steps`, `open`, `soak`, `admin`, `backup`, `standby`, `project/` | one benchmark each |
+//! | `append`, `ask`, `replay`, `recover`, `files`, `scale`, `spawn`, `backlog`, `steps`, `instructions`, `open`, `soak`, `admin`, `backup`, `standby`, `project/` | one benchmark each |
 //! | `cluster/` | benchmarks on clusters of real processes |
 //! | `all` | runs every benchmark in sequence |
 //! | `draw`, `chart` | charts of the results |
@@ -33,6 +33,7 @@ mod draw;
 mod entity;
 mod files;
 mod in_process;
+mod instructions;
 mod latency;
 mod load;
 mod open;
@@ -113,6 +114,7 @@ pub(crate) async fn perform(run: &Run, benchmark: &Benchmark) -> Result<(), Fail
         Benchmark::Spawn(args) => spawn::run(run, args).await,
         Benchmark::Backlog(args) => backlog::run(run, args).await,
         Benchmark::Steps(args) => steps::run(run, args).await,
+        Benchmark::Instructions(args) => instructions::run(run, args).await,
         Benchmark::Open(args) => open::run(run, args).await,
         Benchmark::Soak(args) => soak::run(run, args).await,
         Benchmark::Admin(args) => admin::run(run, args).await,
@@ -144,6 +146,7 @@ async fn measure_as_child(child: &Child) -> Result<(), Failure> {
         Child::Project { folder, events, entities, encrypt } => {
             project::child(folder, (*events, *entities), *encrypt != 0).await
         }
+        Child::Instructions => instructions::child(),
         Child::Open { folder } => open::child(folder).await,
     }
 }

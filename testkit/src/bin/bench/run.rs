@@ -86,6 +86,11 @@ impl Run {
         Ok(lock(&self.report).print(&row)?)
     }
 
+    /// Prints a result that does not depend on the disk.
+    pub(crate) fn print_counts(&self, row: &Row) -> Result {
+        Ok(lock(&self.report).print(row)?)
+    }
+
     /// Shows a progress bar if stderr is a terminal. Without a `length`, it shows only the elapsed
     /// time.
     pub(crate) fn progress(&self, what: &str, length: Option<u64>) -> ProgressBar {
