@@ -1,7 +1,7 @@
 //! The HTTP API for buying orders (checkouts, accounts, the depot and invoices) and for leader
 //! calls.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use axum::{
     Json, Router,
@@ -27,15 +27,16 @@ use crate::{
 /// Timeout of a call to the leader. Electing a new leader takes about a second.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The router clones its state several times for each request, and a node has many handles.
 #[derive(Clone)]
 struct Shop {
-    node: Node,
+    node: Arc<Node>,
     book: Option<Book>,
 }
 
 impl FromRef<Shop> for Node {
     fn from_ref(shop: &Shop) -> Node {
-        shop.node.clone()
+        Node::clone(&shop.node)
     }
 }
 
@@ -50,7 +51,7 @@ pub fn routes(node: Node, book: Option<Book>) -> Router {
         .route("/depot/stock", post(stock))
         .route("/outbox", get(outbox))
         .route("/leader", get(leader))
-        .with_state(Shop { node, book })
+        .with_state(Shop { node: Arc::new(node), book })
 }
 
 /// Sends a command to an entity. With a key, it is executed once however often it is retried.

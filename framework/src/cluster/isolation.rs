@@ -38,7 +38,8 @@ pub(super) fn start(env: &Env) -> Option<Handle> {
     if application.runtime_flavor() == RuntimeFlavor::CurrentThread {
         return None;
     }
-    let workers = application.metrics().num_workers();
+    // A worker that has work wakes an idle one, which costs a context switch.
+    let workers = application.metrics().num_workers().div_ceil(2);
     let mut builder = Builder::new_multi_thread();
     let built =
         builder.worker_threads(workers).thread_name("duractor-cluster").enable_all().build();

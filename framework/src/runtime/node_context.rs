@@ -66,6 +66,7 @@ use crate::{
         snapshot_replication::SnapshotReplicator,
     },
     support::{
+        handover::Handover,
         load_shedder::LoadShedder,
         task::{AbortOnDrop, spawn, until},
     },
@@ -294,6 +295,8 @@ pub(crate) struct NodeContext {
     pub(crate) observed: Observed,
     /// Every write to an application's entity must be reported here.
     pub(crate) feeds: Arc<Feeds>,
+    /// Runs what follows a commit on [`runtime`](Self::runtime).
+    pub(crate) commits: Arc<Handover<Box<dyn FnOnce() + Send>>>,
     /// The lineage of the writer epochs. See also [`current_lineage`](Self::current_lineage).
     pub(crate) lineage: LineageWatch,
     pub(crate) mirror: Arc<Mirror>,
@@ -380,6 +383,7 @@ impl NodeContext {
             watchdog: Watchdog::new(),
             observed: Observed::default(),
             feeds: Arc::default(),
+            commits: Handover::new(Handle::current(), |job: Box<dyn FnOnce() + Send>| job()),
             lineage: LineageWatch::default(),
             mirror,
             admission,

@@ -3,6 +3,7 @@
 pub(crate) mod clock_step;
 pub(crate) mod counted;
 pub(crate) mod coverage;
+pub(crate) mod handover;
 pub(crate) mod hangup;
 pub(crate) mod hash;
 pub(crate) mod lease_clock;

@@ -293,6 +293,13 @@ impl NodeLog {
         }
     }
 
+    /// Returns the memory of the unsealed segments' indexes, and that of the cached entries.
+    pub(crate) fn memory(&self) -> (u64, u64) {
+        let set = self.shared.files.now();
+        let indexes: usize = set.live.iter().map(|live| live.with(|index| index.bytes())).sum();
+        (indexes as u64, self.shared.recent_bytes.load(std::sync::atomic::Ordering::Relaxed) as u64)
+    }
+
     /// Returns the number and size of the files under each master key.
     pub(crate) fn key_usage(&self) -> Vec<KeyUsage> {
         let set = self.shared.files.now();

@@ -1,11 +1,15 @@
-//! How long the next entry collects writes while it waits for the previous one's commit.
+//! How long the next entry collects writes. An entry costs far more than a write in it.
 //!
 //! If a disk or a link makes commits slow, several entries should be in flight. If the load does,
 //! more entries only add to it. A recent quick commit shows that the cause is the load.
 
 use std::{sync::Mutex, time::Duration};
 
-use tokio::time::Instant;
+use tokio::{
+    runtime::Handle,
+    task::yield_now,
+    time::{Instant, timeout},
+};
 
 use super::locks::lock;
 
@@ -14,6 +18,25 @@ const SHORT: Duration = Duration::from_millis(4);
 const LONG: Duration = Duration::from_millis(20);
 /// How long a quick commit counts.
 const RECENT: Duration = Duration::from_secs(10);
+
+/// How many turns the writers' tasks get before an entry is built.
+const TURNS: usize = 4;
+/// The limit for those turns on another runtime, which may be overloaded or blocked.
+const TURNS_TIMEOUT: Duration = Duration::from_millis(2);
+
+/// Lets the tasks that are ready on the writers' runtime add their writes. That takes longer the
+/// busier the node is, so entries grow with the load, and no timer delays a write on an idle node.
+pub(super) async fn let_writers_run(writers: Option<Handle>) {
+    let turns = async {
+        for _ in 0..TURNS {
+            yield_now().await;
+        }
+    };
+    match writers.filter(|it| it.id() != Handle::current().id()) {
+        Some(writers) => drop(timeout(TURNS_TIMEOUT, writers.spawn(turns)).await),
+        None => turns.await,
+    }
+}
 
 /// When the latest quick commit was proposed.
 #[derive(Default)]
@@ -36,6 +59,15 @@ impl Collecting {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn blocked_writers_delay_an_entry_only_briefly() {
+        let blocked = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+        let began = Instant::now();
+        let_writers_run(Some(blocked.handle().clone())).await;
+        assert_eq!(began.elapsed(), TURNS_TIMEOUT);
+        blocked.shutdown_background();
+    }
 
     #[tokio::test(start_paused = true)]
     async fn entries_wait_longer_only_after_a_recent_quick_commit() {

@@ -13,12 +13,13 @@ use openraft::{
     Raft, errors::ClientWriteError, raft::ClientWriteResult, storage::RaftStateMachine,
 };
 use tokio::{
+    runtime::Handle,
     sync::{Notify, oneshot},
     time::{Instant, timeout_at},
 };
 
 use super::{
-    collecting::Collecting,
+    collecting::{Collecting, let_writers_run},
     locks::lock,
     sleep::Sleep,
     types::{Callback, Group, Reply, from_log_id},
@@ -50,11 +51,6 @@ const MAX_BYTES: usize = 256 << 10;
 /// Maximum number of in-flight entries. At this limit, further writes accumulate for the next
 /// entry.
 const MAX_IN_FLIGHT: usize = 8;
-
-/// How often the proposer lets the runtime's other tasks run before it builds an entry, if there are
-/// concurrent writers. An entry costs far more than a write in it. Yielding takes longer the busier
-/// the node is, so entries grow with the load, and no timer delays a lone write.
-const BATCHING_YIELDS: usize = 4;
 
 /// A write that is waiting to be proposed.
 pub(crate) struct Write {
@@ -174,6 +170,8 @@ struct State {
     failed: Option<JournalError>,
     waiting: VecDeque<(Write, Prediction)>,
     waiting_bytes: usize,
+    /// The runtime from which the first waiting write came.
+    writers: Option<Handle>,
     /// In-flight entries by tag, and therefore in proposal order.
     proposed: BTreeMap<u64, Vec<Proposed>>,
     /// The tag of the latest entry. No entry has the tag 0.
@@ -264,6 +262,9 @@ impl Proposals {
         }
         let prediction = state.predict(&write, log);
         let was_empty = state.waiting.is_empty();
+        if was_empty {
+            state.writers = Handle::try_current().ok();
+        }
         state.waiting_bytes += write.bytes();
         self.all_waiting.fetch_add(write.bytes(), Relaxed);
         state.waiting.push_back((write, prediction));
@@ -447,9 +448,8 @@ impl Proposals {
             }
             sleep.wake_for_write(&raft).await;
             if is_shared {
-                for _ in 0..BATCHING_YIELDS {
-                    tokio::task::yield_now().await;
-                }
+                let writers = lock(&self.state).writers.take();
+                let_writers_run(writers).await;
             }
             let Some((tag, ops)) = self.next_entry(&mut builder) else { continue };
             is_shared = ops.count() > 1 || self.all_waiting.load(Relaxed) > 0;

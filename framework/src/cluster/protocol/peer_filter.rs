@@ -25,7 +25,10 @@ use tokio::runtime::Handle;
 
 use crate::{
     net::link::is_client,
-    support::locks::{lock, read, write},
+    support::{
+        handover::Handover,
+        locks::{lock, read, write},
+    },
 };
 
 /// The limits, in bytes and in frames, on what is buffered per peer and channel before admission.
@@ -57,6 +60,15 @@ impl Receiver for InRuntime {
     fn event(&self, event: Event) {
         let _entered = self.0.as_ref().map(Handle::enter);
         self.1.event(event);
+    }
+}
+
+/// A receiver that itself runs on that runtime, because it wakes a task for each command or reply.
+struct InBatches(Arc<Handover<Event>>);
+
+impl Receiver for InBatches {
+    fn event(&self, event: Event) {
+        self.0.pass(event);
     }
 }
 
@@ -150,7 +162,12 @@ impl Transport for PeerFilter {
         }
         let gate = self.me.clone();
         let sessions = RwLock::default();
-        let receiver = Arc::new(InRuntime(Handle::try_current().ok(), receiver));
+        let receiver: Arc<dyn Receiver> = match Handle::try_current() {
+            Ok(home) if channel == Channel::Entities => {
+                Arc::new(InBatches(Handover::new(home, move |event| receiver.event(event))))
+            }
+            home => Arc::new(InRuntime(home.ok(), receiver)),
+        };
         let filter = Arc::new(ChannelFilter { channel, gate, receiver, sessions });
         lock(&self.filters).insert(channel, filter.clone());
         self.inner.listen(channel, filter);

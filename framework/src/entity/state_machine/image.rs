@@ -51,8 +51,7 @@ pub(super) fn encode_with(
         out.extend(generation.to_le_bytes());
     }
     out.push(if meta.is_empty() { PLAIN } else { WITH_META });
-    let replied: Vec<&CompletedRequest> = window.iter().collect();
-    out = postcard::to_extend(&replied, out).map_err(text)?;
+    out = window.encode(out).map_err(text)?;
     if !meta.is_empty() {
         let packed = meta.pack(with_metadata).map_err(|error| error.to_string())?;
         out = postcard::to_extend(&packed, out).map_err(text)?;

@@ -11,17 +11,19 @@
 
 pub(crate) mod binding;
 mod fingerprints;
+mod queue;
 
-use std::{
-    collections::{HashMap, VecDeque},
-    time::Duration,
-};
+use std::time::Duration;
 
 use bytes::Bytes;
 use duractor_journal::{RequestId, Seq, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use self::fingerprints::{Fingerprints, fingerprint, is_chunk};
+pub(crate) use self::queue::memory;
+use self::{
+    fingerprints::{Fingerprints, fingerprint, is_chunk},
+    queue::{Entry, Queue},
+};
 use crate::entity::settings::EntitySettings;
 
 /// The memory above which surplus requests are reduced to fingerprints, and the limit for all large
@@ -29,10 +31,6 @@ use crate::entity::settings::EntitySettings;
 const REPLY_BYTES: usize = 4 << 20;
 /// The memory that is freed at a time, so that fingerprints are added in groups.
 const REDUCE_BYTES: usize = 64 << 10;
-/// The approximate memory of a request in addition to its id and reply.
-const OVERHEAD_BYTES: usize = 128;
-/// The size up to which a reply is kept as long as its request. Dropping it would save little.
-const SMALL_REPLY_BYTES: usize = 128;
 /// A window of up to this many requests never delays a snapshot.
 const SMALL: usize = 1000;
 
@@ -46,17 +44,6 @@ pub(crate) struct CompletedRequest {
     pub(crate) at: Timestamp,
     /// Empty if the reply is no longer kept.
     pub(crate) reply: Bytes,
-}
-
-impl CompletedRequest {
-    fn bytes(&self) -> usize {
-        self.id.as_str().len() + self.reply.len() + OVERHEAD_BYTES
-    }
-
-    /// Returns the size of the reply if it is large, and otherwise 0.
-    fn large_bytes(&self) -> usize {
-        if self.reply.len() > SMALL_REPLY_BYTES { self.reply.len() } else { 0 }
-    }
 }
 
 /// What the window knows of a request that took effect.
@@ -73,20 +60,9 @@ pub(crate) struct DedupWindow {
     inner: Option<Box<Inner>>,
 }
 
-/// `queue` holds the requests from oldest to newest, and the map holds their positions. Positions
-/// count from the first request ever inserted; `dropped` requests have since left the queue. The
-/// map has a [bound](binding) id without its digest.
 #[derive(Debug, Default)]
 struct Inner {
-    queue: VecDeque<CompletedRequest>,
-    positions: HashMap<RequestId, u64>,
-    dropped: u64,
-    /// The approximate memory of the requests in the queue.
-    bytes: usize,
-    /// The size of the large replies in the queue.
-    large_bytes: usize,
-    /// No request before this position has a large reply.
-    first_large: u64,
+    queue: Queue,
     /// Requests that are older than those in the queue.
     fingerprints: Fingerprints,
     /// False if no id is bound, which saves a lookup.
@@ -110,10 +86,10 @@ impl DedupWindow {
     pub(crate) fn has_other_digest(&self, id: &RequestId, digest: &str) -> bool {
         let Some(inner) = &self.inner else { return false };
         let (prefix, bound) = (binding::prefix(id), binding::bind(id, digest));
-        match inner.get(&prefix) {
+        match inner.queue.get(&prefix) {
             // A newer request without a digest has replaced an expired one.
-            Some(_) if inner.positions.get(id) > inner.positions.get(&prefix) => false,
-            Some(replied) => replied.id != bound,
+            Some(it) if inner.queue.get(id).is_some_and(|new| new.position > it.position) => false,
+            Some(found) => found.id != bound.as_str().as_bytes(),
             None => inner.fingerprints.contains(&prefix) && !inner.fingerprints.contains(&bound),
         }
     }
@@ -126,16 +102,16 @@ impl DedupWindow {
         let inner = self.inner.get_or_insert_default();
         let now = replied.at;
         let oldest = oldest(replied.at, settings.dedup_age);
-        while inner.queue.front().is_some_and(|first| first.at < oldest) {
-            inner.pop();
+        while inner.queue.first().is_some_and(|first| first.at < oldest) {
+            inner.queue.pop();
         }
-        inner.push(replied);
+        inner.push(&replied);
         inner.expire(now, settings);
         inner.reduce(settings);
-        inner.drop_replies();
+        inner.queue.drop_replies(REPLY_BYTES);
     }
 
-    /// Adds an entry of a snapshot, as [`iter`](Self::iter) returned it.
+    /// Adds an entry of a snapshot, as [`encode`](Self::encode) wrote it.
     pub(crate) fn restore(&mut self, stored: CompletedRequest, settings: &EntitySettings) {
         if settings.dedup_count == 0 {
             return;
@@ -145,9 +121,9 @@ impl DedupWindow {
             inner.may_have_bound_ids = true;
             inner.fingerprints.restore(stored)
         } else {
-            inner.push(stored)
+            inner.push(&stored)
         }
-        inner.drop_replies();
+        inner.queue.drop_replies(REPLY_BYTES);
     }
 
     /// Evicts the surplus requests that have reached the minimum age.
@@ -176,15 +152,20 @@ impl DedupWindow {
     pub(crate) fn forget(&mut self, id: &RequestId) {
         if let Some(inner) = &mut self.inner {
             for id in [id, &binding::prefix(id)] {
-                inner.positions.remove(id);
+                inner.queue.forget(id);
                 inner.fingerprints.forget(id);
             }
         }
     }
 
-    /// Iterates over the entries of a snapshot, from oldest to newest.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &CompletedRequest> {
-        self.inner.iter().flat_map(|inner| inner.fingerprints.chunks().chain(&inner.queue))
+    /// Appends the entries of a snapshot from oldest to newest, as a sequence of
+    /// [`CompletedRequest`]s in postcard.
+    pub(crate) fn encode(&self, out: Vec<u8>) -> postcard::Result<Vec<u8>> {
+        let Some(inner) = &self.inner else { return postcard::to_extend(&0_usize, out) };
+        let count = inner.fingerprints.chunks().count() + inner.queue.len();
+        let out = postcard::to_extend(&count, out)?;
+        let out = inner.fingerprints.chunks().try_fold(out, |out, it| postcard::to_extend(it, out));
+        inner.queue.encode(out?)
     }
 
     /// Returns the number of requests.
@@ -194,45 +175,19 @@ impl DedupWindow {
 }
 
 impl Inner {
-    fn get(&self, id: &RequestId) -> Option<&CompletedRequest> {
-        let position = self.positions.get(id)?.checked_sub(self.dropped)?;
-        self.queue.get(usize::try_from(position).ok()?)
-    }
-
     fn find(&self, id: &RequestId, oldest: Timestamp) -> Option<Remembered> {
-        let Some(replied) = self.get(id) else {
+        let Some(found) = self.queue.get(id) else {
             return self.fingerprints.contains(id).then_some(Remembered::Executed);
         };
-        (replied.at >= oldest).then(|| match replied.reply.is_empty() {
-            true => Remembered::Executed,
-            false => Remembered::Reply(replied.reply.clone()),
+        (found.at >= oldest).then(|| match self.queue.reply(&found) {
+            reply if reply.is_empty() => Remembered::Executed,
+            reply => Remembered::Reply(reply),
         })
     }
 
-    fn push(&mut self, replied: CompletedRequest) {
-        let position = self.dropped + self.queue.len() as u64;
-        let prefix = binding::stored_prefix(&replied.id);
-        self.may_have_bound_ids |= prefix.is_some();
-        self.positions.insert(prefix.unwrap_or_else(|| replied.id.clone()), position);
-        self.bytes += replied.bytes();
-        self.large_bytes += replied.large_bytes();
-        self.queue.push_back(replied);
-    }
-
-    /// Removes the oldest request. Returns it unless it was forgotten or superseded.
-    fn pop(&mut self) -> Option<CompletedRequest> {
-        let first = self.queue.pop_front()?;
-        let prefix = binding::stored_prefix(&first.id);
-        let id = prefix.as_ref().unwrap_or(&first.id);
-        // An id that was reused after it expired maps to its newer position.
-        let is_current = self.positions.get(id) == Some(&self.dropped);
-        if is_current {
-            self.positions.remove(id);
-        }
-        self.dropped += 1;
-        self.bytes -= first.bytes();
-        self.large_bytes -= first.large_bytes();
-        is_current.then_some(first)
+    fn push(&mut self, replied: &CompletedRequest) {
+        self.may_have_bound_ids |= binding::is_bound(replied.id.as_str().as_bytes());
+        self.queue.push(replied);
     }
 
     fn expire(&mut self, now: Timestamp, settings: &EntitySettings) {
@@ -243,52 +198,37 @@ impl Inner {
         if surplus == 0 {
             return;
         }
-        if self.queue[0].at > now {
+        if self.queue.first().is_some_and(|first| first.at > now) {
             // A clock was set back. The requests would otherwise stay until it has caught up.
-            self.queue.range_mut(..surplus).for_each(|replied| replied.at = replied.at.min(now));
+            self.queue.set_back(surplus, now);
         }
-        while self.queue.len() > settings.dedup_count && is_expired(self.queue[0].at) {
-            self.pop();
+        while self.queue.len() > settings.dedup_count
+            && self.queue.first().is_some_and(|first| is_expired(first.at))
+        {
+            self.queue.pop();
         }
-        if self.queue.capacity() > 4 * self.queue.len().max(16) {
-            self.queue.shrink_to(2 * self.queue.len());
-            self.positions.shrink_to(2 * self.queue.len());
-        }
+        self.queue.shrink();
     }
 
     /// Reduces the oldest surplus requests to fingerprints if the queue uses too much memory.
     fn reduce(&mut self, settings: &EntitySettings) {
-        if self.bytes <= REPLY_BYTES {
+        if self.queue.weight() <= REPLY_BYTES {
             return;
         }
         let mut hashes = Vec::new();
         let mut newest = Timestamp(0);
-        while self.queue.len() > settings.dedup_count && self.bytes > REPLY_BYTES - REDUCE_BYTES {
-            if let Some(replied) = self.pop() {
-                hashes.push(fingerprint(&replied.id));
-                hashes.extend(binding::stored_prefix(&replied.id).as_ref().map(fingerprint));
-                newest = newest.max(replied.at);
+        while self.queue.len() > settings.dedup_count
+            && self.queue.weight() > REPLY_BYTES - REDUCE_BYTES
+        {
+            if let Some(Entry { id, at, .. }) = self.queue.pop() {
+                hashes.push(fingerprint(id));
+                hashes.extend(binding::is_bound(id).then(|| fingerprint(binding::key(id))));
+                newest = newest.max(at);
             }
         }
         if !hashes.is_empty() {
             self.fingerprints.add(&hashes, newest);
         }
-    }
-
-    /// Drops the oldest large replies until the rest are within the limit. The newest request keeps
-    /// its reply, whatever the size.
-    fn drop_replies(&mut self) {
-        let mut at = self.first_large.saturating_sub(self.dropped) as usize;
-        while self.large_bytes > REPLY_BYTES && at + 1 < self.queue.len() {
-            let freed = self.queue[at].large_bytes();
-            if freed > 0 {
-                self.queue[at].reply = Bytes::new();
-                self.bytes -= freed;
-                self.large_bytes -= freed;
-            }
-            at += 1;
-        }
-        self.first_large = self.dropped + at as u64;
     }
 }
 
@@ -312,6 +252,10 @@ mod tests {
         CompletedRequest { id: id(n), seq: Seq(n), at: Timestamp(at), reply: vec![n as u8].into() }
     }
 
+    fn stored(window: &DedupWindow) -> Vec<CompletedRequest> {
+        postcard::from_bytes(&window.encode(Vec::new()).unwrap()).unwrap()
+    }
+
     fn reply(n: u8) -> Option<Remembered> {
         Some(Remembered::Reply(Bytes::from(vec![n])))
     }
@@ -332,7 +276,7 @@ mod tests {
         };
         assert_eq!([60_000, 60_001, 60_002, 3_600_000].map(&mut known_at), [5, 4, 3, 3]);
         assert_eq!(window.find(&id(3), Timestamp(3_600_000), &settings), reply(3));
-        assert_eq!(window.inner.as_ref().unwrap().positions.len(), 3);
+        assert_eq!(stored(&window), [3, 4, 5].map(|n| replied(n, n)));
     }
 
     #[test]
@@ -349,21 +293,21 @@ mod tests {
         let mut window = DedupWindow::default();
         (1..=total).for_each(|n| window.insert(replied(n, n), &settings));
         let mut restored = DedupWindow::default();
-        window.iter().for_each(|stored| restored.restore(stored.clone(), &settings));
+        stored(&window).into_iter().for_each(|it| restored.restore(it, &settings));
         for window in [&mut window, &mut restored] {
             let find = |window: &DedupWindow, n| window.find(&id(n), Timestamp(total), &settings);
             assert!((1..=total).all(|n| find(window, n).is_some()));
             assert_eq!(find(window, 1), Some(Remembered::Executed));
             assert_eq!(find(window, 30_000), reply(30_000_u64 as u8));
             assert_eq!(find(window, total + 1), None);
-            assert!(window.inner.as_ref().unwrap().bytes <= REPLY_BYTES);
+            assert!(window.inner.as_ref().unwrap().queue.weight() <= REPLY_BYTES);
             assert!(window.snapshot_interval(&settings) > total / 16);
 
             window.expire(Timestamp(70_000), &settings);
             assert!(find(window, 1).is_none() && find(window, 10_001).is_some());
             window.expire(Timestamp(120_000), &settings);
             assert_eq!((window.len(), window.snapshot_interval(&settings)), (1000, 0));
-            assert!(window.inner.as_ref().unwrap().queue.capacity() <= 4000);
+            assert!(window.inner.as_ref().unwrap().queue.held < 40_000);
         }
     }
 
@@ -395,7 +339,7 @@ mod tests {
         let settings = EntitySettings::default().dedup_count(1);
         let mut window = DedupWindow::default();
         (1..=3).for_each(|n| window.insert(large(n, 100 * n), &settings));
-        let chunk = postcard::to_allocvec(window.iter().next().unwrap()).unwrap();
+        let chunk = postcard::to_allocvec(&stored(&window)[0]).unwrap();
         let (header, hashes) = chunk.split_at(chunk.len() - 16);
         assert_eq!(header, b"\x15duractor.fingerprints\x00\xc8\x01\x10");
         assert_eq!(
@@ -403,6 +347,17 @@ mod tests {
             [0xc082_ff22_3c11_6753_u64.to_le_bytes(), 0x1912_1663_e28b_12af_u64.to_le_bytes()]
                 .concat()
         );
+    }
+
+    #[test]
+    fn snapshot_has_the_large_replies_that_are_kept() {
+        let sized = |n, bytes| CompletedRequest { reply: vec![7; bytes].into(), ..replied(n, n) };
+        let (mut window, half) = (DedupWindow::default(), REPLY_BYTES / 2);
+        for (n, bytes) in [(1, half), (2, 128), (3, 129), (4, 1), (5, half), (6, 1)] {
+            window.insert(sized(n, bytes), &EntitySettings::default());
+        }
+        let kept = [(1, 0), (2, 128), (3, 129), (4, 1), (5, half), (6, 1)];
+        assert!(stored(&window) == kept.map(|(n, bytes)| sized(n, bytes)));
     }
 
     #[test]

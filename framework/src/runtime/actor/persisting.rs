@@ -53,9 +53,11 @@ impl Incarnation {
         let (mailbox, generation) = (self.mailbox.clone(), self.generation);
         let copy = shared.feeds.copy(&batch);
         let done = move |result: Result<Appended, _>| {
-            let commit = copy.zip(result.as_ref().ok().copied());
-            mailbox.kind.shared.feeds.written(&mailbox.id, commit);
-            mailbox.notice(generation, Notice::Batch { last, result: result.map(|_| ()) });
+            mailbox.kind.shared.commits.clone().pass(Box::new(move || {
+                let commit = copy.zip(result.as_ref().ok().copied());
+                mailbox.kind.shared.feeds.written(&mailbox.id, commit);
+                mailbox.notice(generation, Notice::Batch { last, result: result.map(|_| ()) });
+            }));
         };
         if early {
             let mailbox = self.mailbox.clone();

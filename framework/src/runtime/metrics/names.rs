@@ -145,6 +145,7 @@ names! {
 
     FSYNC_DURATION = "duractor_fsync_duration_seconds": "Duration of an fsync of the log.";
     LOG_BYTES = "duractor_log_bytes": "Size of the log's segments and sealed files.";
+    MEMORY_BYTES = "duractor_memory_bytes": "Memory of the process, by component.";
     TIER_BYTES = "duractor_tier_bytes": "Uncompressed size of this node's tiered history.";
     TIER_PROBLEMS = "duractor_tier_problems": "Problems with tiered history.";
     TIER_UPLOADED = "duractor_tier_uploaded_bytes_total": "Bytes written to tiered history.";

@@ -2,6 +2,8 @@
 
 use std::collections::{HashMap, hash_map::Entry};
 
+use foldhash::fast::RandomState;
+
 use crate::{
     id::{EntityId, Seq},
     log::format::codec::Name,
@@ -24,8 +26,8 @@ pub(crate) struct CachedHead {
 pub(crate) struct HeadCache {
     /// Two generations approximate an LRU cache. Used entries move to the young generation. When
     /// that is full, it becomes the old one, and the previous old one is dropped.
-    young: HashMap<u64, (EntityId, CachedHead)>,
-    old: HashMap<u64, (EntityId, CachedHead)>,
+    young: HashMap<u64, (EntityId, CachedHead), RandomState>,
+    old: HashMap<u64, (EntityId, CachedHead), RandomState>,
     /// Number of entities per generation.
     capacity: usize,
 }

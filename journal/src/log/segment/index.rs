@@ -154,6 +154,15 @@ impl SegmentIndex {
         &mut self.entities[at]
     }
 
+    /// Returns an estimate of the index's memory.
+    pub(crate) fn bytes(&self) -> usize {
+        // A vector of runs has half as much capacity again, on average.
+        const BATCH: usize = size_of::<BatchLocation>() + size_of::<Run>() * 3 / 2;
+        const ENTITY: usize = 180;
+        let shards = self.shards.values().map(|it| it.places.len() * BATCH + it.events.bytes());
+        shards.sum::<usize>() + self.entities.len() * ENTITY
+    }
+
     /// Returns whether any deletion took effect.
     pub(crate) fn has_deletions(&self) -> bool {
         !self.deletions.is_empty()

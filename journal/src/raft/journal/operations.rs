@@ -400,10 +400,13 @@ impl Journal for LogJournal {
 
     fn stats(&self) -> Option<JournalStats> {
         let replicas = (0..self.shards()).filter_map(|shard| self.registry.stats(ShardId(shard)));
+        let (index_bytes, cache_bytes) = self.log.memory();
         Some(JournalStats {
             commits: self.proposals.iter().map(|proposals| proposals.commits.read()).sum(),
             fsyncs: self.log.fsyncs(),
             log_bytes: self.log.usage().bytes,
+            index_bytes,
+            cache_bytes,
             replicas: replicas.collect(),
         })
     }

@@ -30,15 +30,18 @@ pub(super) fn prefix(id: &RequestId) -> RequestId {
     bind(id, "")
 }
 
-/// Returns that part of a stored id, if the id is bound.
-pub(super) fn stored_prefix(stored: &RequestId) -> Option<RequestId> {
-    let text = stored.as_str();
-    let prefix = text.get(..text.len().checked_sub(DIGEST_BYTES)?)?;
-    RequestId::new(Some(prefix).filter(|it| it.ends_with(SEPARATOR))?).ok()
+pub(super) fn is_bound(stored: &[u8]) -> bool {
+    stored.len().checked_sub(DIGEST_BYTES + 1).is_some_and(|at| stored[at] == SEPARATOR as u8)
+}
+
+/// Returns the part of a stored id under which it is found: its [`prefix`] if it is bound.
+pub(super) fn key(stored: &[u8]) -> &[u8] {
+    if is_bound(stored) { &stored[..stored.len() - DIGEST_BYTES] } else { stored }
 }
 
 /// Returns a stored id without its digest.
 pub(crate) fn unbound(stored: RequestId) -> RequestId {
-    let id = |prefix: RequestId| RequestId::new(prefix.as_str().trim_matches(SEPARATOR)).ok();
-    stored_prefix(&stored).and_then(id).unwrap_or(stored)
+    let text = stored.as_str();
+    let prefix = is_bound(text.as_bytes()).then(|| &text[..text.len() - DIGEST_BYTES]);
+    prefix.and_then(|it| RequestId::new(it.trim_matches(SEPARATOR)).ok()).unwrap_or(stored)
 }

@@ -21,8 +21,8 @@ const CHUNK_ID: &str = "duractor.fingerprints";
 const CHUNK_BYTES: usize = 2048;
 
 /// Returns the hash of a request id. It is stored, so it must never change.
-pub(super) fn fingerprint(id: &RequestId) -> u64 {
-    xxh3_64(id.as_str().as_bytes())
+pub(super) fn fingerprint(id: &[u8]) -> u64 {
+    xxh3_64(id)
 }
 
 /// Returns whether an entry of a snapshot is a chunk.
@@ -49,7 +49,7 @@ impl Fingerprints {
     }
 
     pub(super) fn contains(&self, id: &RequestId) -> bool {
-        !self.all.is_empty() && self.all.contains(&fingerprint(id))
+        !self.all.is_empty() && self.all.contains(&fingerprint(id.as_str().as_bytes()))
     }
 
     pub(super) fn chunks(&self) -> impl Iterator<Item = &CompletedRequest> {
@@ -76,7 +76,7 @@ impl Fingerprints {
 
     /// Removes a request from lookups, but not from its chunk.
     pub(super) fn forget(&mut self, id: &RequestId) {
-        self.all.remove(&fingerprint(id));
+        self.all.remove(&fingerprint(id.as_str().as_bytes()));
     }
 
     /// Removes the chunks whose time has expired.

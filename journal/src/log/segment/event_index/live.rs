@@ -17,11 +17,19 @@ const BLOCK_BATCHES: usize = 4096;
 /// kinds or keys.
 const LISTS: usize = 64;
 
+/// Consecutive batches of one block that each have this many events with a label.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Posting {
     label: Label,
-    batch: u32,
-    events: u32,
+    first: u32,
+    batches: u16,
+    events: u16,
+}
+
+impl Posting {
+    fn end(&self) -> usize {
+        self.first as usize + usize::from(self.batches)
+    }
 }
 
 /// The index of a shard's batches in one segment.
@@ -67,7 +75,17 @@ impl LiveIndex {
             self.lists.resize_with(LISTS, Vec::new);
         }
         for &(label, events) in &self.labels {
-            self.lists[label.0 as usize % LISTS].push(Posting { label, batch, events });
+            // A batch has no more events than an entry has positions.
+            let Ok(events) = u16::try_from(events) else { return self.incomplete = true };
+            let list = &mut self.lists[label.0 as usize % LISTS];
+            let continues = |last: &&mut Posting| {
+                (last.label, last.events, last.end()) == (label, events, batch as usize)
+                    && !last.end().is_multiple_of(BLOCK_BATCHES)
+            };
+            match list.last_mut().filter(continues) {
+                Some(last) => last.batches += 1,
+                None => list.push(Posting { label, first: batch, batches: 1, events }),
+            }
         }
     }
 
@@ -80,6 +98,12 @@ impl LiveIndex {
     /// incomplete.
     pub(crate) fn block(&self, batches: Range<usize>) -> Option<LiveBlock<'_>> {
         (!self.incomplete).then_some(LiveBlock { index: self, batches })
+    }
+
+    /// Returns the memory of the index's contents.
+    pub(crate) fn bytes(&self) -> usize {
+        let postings = self.lists.iter().map(|list| size_of_val(&list[..]));
+        size_of_val(&self.times[..]) + size_of_val(&self.totals[..]) + postings.sum::<usize>()
     }
 
     fn events_before(&self, batch: usize) -> u32 {
@@ -105,10 +129,12 @@ impl LiveBlock<'_> {
         }
         let label = Label(*keys.start() as u32);
         let list = &index.lists[label.0 as usize % LISTS];
-        let before = |batch: usize| list.partition_point(|it| (it.batch as usize) < batch);
-        for posting in &list[before(batches.start)..before(batches.end)] {
-            if posting.label == label {
-                found(Hit { batch: posting.batch.into(), events: posting.events });
+        // Only a list's last posting grows, so both the starts and the ends are sorted.
+        let later = list[list.partition_point(|it| it.end() <= batches.start)..].iter();
+        let within = later.take_while(|it| (it.first as usize) < batches.end);
+        for posting in within.filter(|it| it.label == label) {
+            for batch in batches.start.max(posting.first as usize)..batches.end.min(posting.end()) {
+                found(Hit { batch: batch as u64, events: posting.events.into() });
             }
         }
     }
