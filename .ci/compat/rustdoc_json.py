@@ -70,6 +70,9 @@ def libraries(metadata: Json) -> list[Library]:
             "CARGO_TARGET_DIR": f"{scratch}/target",
         }
         command = ["cargo", "doc", "--quiet", "--workspace", "--lib", "--no-deps", "--all-features"]
+        # As in `.ci/run`, this skips the build script that compiles librdkafka.
+        host = subprocess.check_output(["rustc", "--print", "host-tuple"], text=True).strip()
+        command += ["--config", f"target.{host}.rdkafka.rustc-link-lib=[]"]
         # With this option, CI has already checked the dependencies.
         command += ["--examples"]
         subprocess.run(command, env=environment, check=True)

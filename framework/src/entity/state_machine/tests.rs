@@ -405,7 +405,9 @@ fn snapshot_decodes_completely_or_not_at_all() {
     window.insert(replied.clone(), &settings);
     let image = image::encode(None, &[0xac, 0x02], &window, &SystemState::default()).unwrap();
     let (state, kept, _) = decode_image(&settings, 1, &image).unwrap();
-    assert_eq!((state, kept.iter().collect::<Vec<_>>()), (300, vec![&replied]));
+    let kept: Vec<CompletedRequest> =
+        postcard::from_bytes(&kept.encode(Vec::new()).unwrap()).unwrap();
+    assert_eq!((state, kept), (300, vec![replied]));
     for cut in 0..image.len() {
         assert!(decode_image(&settings, 1, &image[..cut]).is_err(), "truncated at {cut}");
     }
