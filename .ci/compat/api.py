@@ -23,7 +23,7 @@ TESTING_FEATURES = {"fuzzing", "planted"}
 # The words that start the fact which declares a type or a trait.
 DECLARATION = re.compile(r"(struct|enum|union|trait|type)\b")
 # The number of items, including modules, that the front page of `duractor` may list.
-MAX_ROOT_ITEMS = 52
+MAX_ROOT_ITEMS = 53
 
 
 def is_promised(fact: Fact) -> bool:

@@ -21,12 +21,12 @@ pub struct JournalStats {
     pub fsyncs: Histogram,
     /// The size of the log's segments and sealed files in bytes.
     pub log_bytes: u64,
+    /// The running replicas that are members of their groups, ordered by shard.
+    pub replicas: Vec<ReplicaStats>,
     /// An estimate of the memory that the indexes of the unsealed segments take.
     pub index_bytes: u64,
     /// The size of the recent entries that are cached in memory.
     pub cache_bytes: u64,
-    /// The running replicas that are members of their groups, ordered by shard.
-    pub replicas: Vec<ReplicaStats>,
 }
 
 /// A replica's role in its group.

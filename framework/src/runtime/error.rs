@@ -140,14 +140,6 @@ pub enum NodeError {
         /// What is wrong.
         reason: &'static str,
     },
-    /// A [source](crate::broker::Source)'s definition is invalid.
-    #[error("the source {name:?} is invalid: {reason}")]
-    InvalidSource {
-        /// The source's name.
-        name: String,
-        /// What is wrong.
-        reason: String,
-    },
     /// The node was given two places for the same data.
     #[error("conflicting storage settings: {reason}")]
     StorageConflict {
@@ -210,6 +202,14 @@ pub enum NodeError {
     #[non_exhaustive]
     NotArchived {
         /// Why the writes could not be archived.
+        reason: String,
+    },
+    /// A [source](crate::broker::Source)'s definition is invalid.
+    #[error("the source {name:?} is invalid: {reason}")]
+    InvalidSource {
+        /// The source's name.
+        name: String,
+        /// What is wrong.
         reason: String,
     },
 }

@@ -128,8 +128,8 @@ duractor_journal::planted_bugs! {
         QueueUnmarked,
         /// A continuation forgets the children and calls that its run must stop.
         OwnedWorkForgotten,
-        /// A source's checkpoint passes the records that are still in flight.
-        CheckpointSkipsPending,
+        /// A source that reconnects continues one offset too far.
+        ReconnectSkipsRecord,
         /// An entity does not recognize a record that it has executed.
         RecordRepeated,
         /// An entity executes a record although its predecessor has failed.

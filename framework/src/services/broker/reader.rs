@@ -199,6 +199,7 @@ impl Reader<'_> {
         added: &mpsc::UnboundedSender<EntityId>,
     ) -> Result<Infallible, Option<BrokerError>> {
         let (source, mut cursor) = (&self.node.source, lock(&self.window).read.cursor);
+        cursor.next += u64::from(planted!(ReconnectSkipsRecord) && cursor.last.is_some());
         let mut chunks =
             source.broker.read(&source.topic, self.partition, cursor.next).ready_chunks(CHUNK);
         loop {

@@ -65,8 +65,7 @@ impl Window {
     }
 
     pub(super) fn checkpoint(&self) -> Checkpoint {
-        let first = self.pending.keys().next().filter(|_| !planted!(CheckpointSkipsPending));
-        let next = first.copied().unwrap_or(self.read.cursor.next);
+        let next = self.pending.keys().next().copied().unwrap_or(self.read.cursor.next);
         Checkpoint {
             cursor: Cursor { next, ..self.read.cursor },
             end: self.read.end.max(if self.read.is_stopped { 0 } else { self.read.cursor.next }),

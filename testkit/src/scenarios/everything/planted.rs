@@ -69,8 +69,8 @@ bugs! {
         CopyContinuesBackups = "copy-continues-backups", plants backup::CopyContinuesBackups;
         /// A node shuts down without archiving its last writes.
         StopSkipsArchive = "stop-skips-archive", plants backup::StopSkipsArchive;
-        /// A source's checkpoint passes the records that are still in flight.
-        RecordSkipped = "record-skipped", plants node_defect::CheckpointSkipsPending;
+        /// A source that reconnects continues one offset too far.
+        RecordSkipped = "record-skipped", plants node_defect::ReconnectSkipsRecord;
         /// An entity does not recognize a record that it has executed.
         RecordRepeated = "record-repeated", plants node_defect::RecordRepeated;
     }
