@@ -342,9 +342,9 @@ mod tests {
             let listing = std::fs::read_to_string(format!("{listings}/{file}.txt")).expect(file);
             let facts = listing.lines().skip_while(|line| *line != subject).skip(1);
             let facts = facts.take_while(|line| line.starts_with(' '));
-            // Only references to workflows have `progress` and `result`.
+            let of_workflows = ["progress", "result", "try_result"];
             let names = facts.filter_map(|line| line.split_once("fn ")?.1.split(['(', '<']).next());
-            methods.extend(names.filter(|it| !["progress", "result"].contains(it)).map(Into::into));
+            methods.extend(names.filter(|it| !of_workflows.contains(it)).map(Into::into));
         }
         methods.sort();
         methods.dedup();
