@@ -33,7 +33,7 @@ impl World {
     ///     node.source(Source::json::<Counter, Add>(world.broker(), "in"))
     /// });
     /// let outcome = sim.run(7, async |world: World| {
-    ///     world.broker().send("in", "visits", "2");
+    ///     world.broker().send("in", "visits", r#"{"by": 2}"#);
     ///     let is_out = async || !world.broker().records("out").is_empty();
     ///     world.until("an event", Duration::from_secs(30), is_out).await;
     /// });

@@ -48,7 +48,8 @@ type Map = dyn Fn(&Record) -> Result<Option<Route>, BoxError> + Send + Sync;
 /// fn app(node: NodeBuilder, broker: impl Broker + Clone) -> NodeBuilder {
 ///     let bytes = Source::new(broker.clone(), "uploads", |record| {
 ///         let Some(value) = &record.value else { return Ok(None) };
-///         Ok(Some(Route::to::<Counter, _>(record.key_text()?, Add(value.len().try_into()?))?))
+///         let add = Add { by: value.len().try_into()? };
+///         Ok(Some(Route::to::<Counter, _>(record.key_text()?, add)?))
 ///     });
 ///     node.register(Counter).source(Source::json::<Counter, Add>(broker, "visits")).source(bytes)
 /// }
