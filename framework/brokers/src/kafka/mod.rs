@@ -208,7 +208,7 @@ impl Broker for Kafka {
         Box::pin(async move {
             let producer = self.producer(topic).await?;
             let published = producer.publish(messages).await;
-            // It may have failed for good, or the topic's limit may have changed.
+            // The producer's error may be fatal, or the topic's limit may have changed.
             if published.is_err() {
                 self.0.producers.lock().await.retain(|_, it| !Arc::ptr_eq(it, &producer));
             }

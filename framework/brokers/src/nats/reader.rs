@@ -12,7 +12,7 @@ use duractor::{
 };
 use futures_util::StreamExt;
 
-use super::subject;
+use super::{subject, unavailable};
 
 /// The most messages that the client holds.
 const BATCH: usize = 1_024;
@@ -29,10 +29,6 @@ pub(super) struct Reader {
     /// The offsets that existed when the reader was opened, and that it has not passed.
     unread: Range<u64>,
     may_be_at_end: bool,
-}
-
-fn unavailable(error: impl ToString) -> BrokerError {
-    BrokerError::Unavailable(error.to_string())
 }
 
 impl Reader {
