@@ -335,10 +335,21 @@ impl Owners {
         let logs = entries.iter().map(|it| &it.log).chain([&self.log]);
         for log in logs.filter(|_| !removed.is_empty()).collect::<Vec<_>>() {
             if is_shared(&self.claims(log).await?) {
-                return Ok(());
+                return self.remove(self.empty_among(removed).await?, &entries).await;
             }
         }
         self.remove(removed, &entries).await
+    }
+
+    /// Returns the logs of which only the registration is left, as after an interrupted removal.
+    async fn empty_among<'a>(&self, logs: Vec<&'a String>) -> Result<Vec<&'a String>> {
+        let mut empty = Vec::new();
+        for log in logs {
+            if self.claims(log).await?.is_empty() && self.first_file(log).await?.is_none() {
+                empty.push(log);
+            }
+        }
+        Ok(empty)
     }
 
     /// Removes logs with their registrations, unless a process still uses them.
