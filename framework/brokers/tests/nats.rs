@@ -4,7 +4,7 @@ use std::{process::Stdio, time::Duration};
 
 use duractor::{
     BoxError,
-    broker::{Source, publish},
+    broker::{Broker, Source, publish},
     config::Loader,
     prelude::*,
 };
@@ -75,6 +75,12 @@ async fn round_trip() -> Result<(), BoxError> {
         assert_eq!(node.sources().status("in").await?.dead_letters(), dead_letters);
         node.shutdown().await;
     }
+    let name = "latest".to_owned();
+    let limited =
+        jetstream::stream::Config { name, max_messages_per_subject: 1, ..Default::default() };
+    streams.create_stream(limited).await?;
+    let error = nats.partitions("latest").await.err().ok_or("the stream was accepted")?.to_string();
+    assert!(error.contains("has a limit per subject"), "{error}");
     Ok(server.kill().await?)
 }
 

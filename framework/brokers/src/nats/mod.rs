@@ -103,6 +103,12 @@ impl Nats {
                 "the stream {name:?} needs limits retention"
             )));
         }
+        if info.config.max_messages_per_subject > 0 && !info.config.discard_new_per_subject {
+            return Err(BrokerError::Rejected(format!(
+                "the stream {name:?} has a limit per subject, which would remove unread records; \
+                 limit it by age or size instead"
+            )));
+        }
         // The replicas of a stream without a leader may answer with old bounds.
         if info.cluster.as_ref().is_some_and(|it| it.leader.is_none()) {
             return Err(unavailable(format!("the stream {name:?} has no leader")));
