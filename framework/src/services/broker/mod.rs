@@ -16,6 +16,7 @@ mod progress;
 mod publisher;
 mod reader;
 mod receiver;
+mod renames;
 mod source;
 mod window;
 mod worker;
@@ -46,6 +47,7 @@ pub(crate) struct BrokerService {
 impl Service for BrokerService {
     fn declare(&self, node: &mut Declarations) {
         node.kind(SourceProgress);
+        node.kind(renames::SourceNames);
         node.state(metrics::LocalSources::new(self.sources.clone()));
         node.command(ClientAccess::Denied, RateLimit::Counted, receiver::answer);
         node.metrics.push(metrics::collect);

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use duractor_journal::Timestamp;
+use duractor_journal::{EntityId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::source::Source;
@@ -61,7 +61,7 @@ pub(super) struct Partition {
     pub(super) sender: u64,
     /// The same for the numbers of retries. It never changes.
     pub(super) retry_sender: u64,
-    /// The number of times that an operator has moved the position.
+    /// The number of times that an operator has moved the position, or resumed it after it stopped.
     pub(super) revision: u64,
     pub(super) checkpoint: Checkpoint,
 }
@@ -92,7 +92,7 @@ pub(crate) struct Progress {
 /// An idempotent change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Order {
-    /// Adds partitions. If they are `skipping` records, they must be the first ones.
+    /// Adds partitions. If they are `skipping` records, the source must have none yet.
     Begin {
         partitions: Vec<(u32, Partition)>,
         is_skipping: bool,
@@ -130,7 +130,7 @@ pub(crate) struct Ordered(Order);
 /// Carries out an order if there is one, and replies with the state of one partition or of all.
 #[derive(Debug, Clone, Command)]
 #[command(reply = View, name = "order")]
-pub(crate) struct Carry(Option<Order>, Option<u32>);
+pub(crate) struct Carry(pub(super) Option<Order>, pub(super) Option<u32>);
 
 /// Lists this many dead letters.
 #[derive(Debug, Clone, Command)]
@@ -209,7 +209,11 @@ impl Progress {
             }
             Order::Pause(is_paused) => {
                 self.is_paused = *is_paused;
-                self.partitions.values_mut().for_each(|it| it.checkpoint.is_stopped &= is_paused);
+                let stopped = self.partitions.values_mut().filter(|it| it.checkpoint.is_stopped);
+                // The new revision keeps a waiting reader from storing the stopped state again.
+                for it in stopped.filter(|_| !is_paused) {
+                    (it.checkpoint.is_stopped, it.revision) = (false, it.revision + 1);
+                }
             }
             Order::Fail(error) => self.error.clone_from(error),
             Order::Reach { partition, checkpoint, .. } => {
@@ -334,9 +338,17 @@ pub(super) struct Attached {
 
 impl Attached {
     pub(super) async fn ask<C: Command>(&self, command: &C) -> Result<C::Reply, AskError> {
+        self.ask_at(&self.source.id()?, command).await
+    }
+
+    /// Sends an idempotent command to any of the service's entities.
+    pub(super) async fn ask_at<C: Command>(
+        &self,
+        to: &EntityId,
+        command: &C,
+    ) -> Result<C::Reply, AskError> {
         self.shared.check_level(LEVEL)?;
-        let tries = (true, deadline(COMMAND_TIMEOUT));
-        dispatch::ask(&self.shared, &self.source.id()?, command, tries).await
+        dispatch::ask(&self.shared, to, command, (true, deadline(COMMAND_TIMEOUT))).await
     }
 
     /// Carries out an order if there is one, and returns the state of one partition or of all.

@@ -105,7 +105,8 @@ impl Source {
 
     /// Sets the name under which the positions are stored. Defaults to the topic.
     ///
-    /// A source with a new name starts from the beginning, and executes every record again.
+    /// A source with a new name starts from the beginning. If it replaces one that has read the same
+    /// records, it instead stops at that one's position until an operator resumes or moves it.
     pub fn name(self, name: &str) -> Self {
         Self { name: name.to_owned(), ..self }
     }

@@ -18,21 +18,26 @@ use crate::{
         site::{SiteRecord, SiteRole},
     },
     config::SiteSection,
-    entity::{error::AskError, system_state::is_reserved, txn_coordinator::COORDINATOR},
+    entity::{
+        error::AskError,
+        system_state::{inbox::SOURCE_KIND, is_reserved},
+        txn_coordinator::COORDINATOR,
+    },
     runtime::node_context::NodeContext,
     services::erasure::state::Sites,
     support::locks::lock,
 };
 
 /// The framework's kinds that belong to the application's data and not to one cluster.
-const SHARED_KINDS: [&str; 7] = [
+const SHARED_KINDS: [&str; 8] = [
     COORDINATOR,
     "duractor.lock",
     "duractor.semaphore",
     "duractor.barrier",
     "duractor.leases",
     "duractor.schedule",
-    "duractor.source",
+    SOURCE_KIND,
+    "duractor.sources",
 ];
 
 pub(super) const NO_HOOKS: &str = "this node has other sites in its settings, but does not run \

@@ -166,3 +166,50 @@ fn operator_pauses_skips_and_replays() {
         assert_list(&world, "a", [0, 1, 4, 3, 4]).await;
     });
 }
+
+/// Runs a source named `old` over ten records, and then a release that has the sources `names`.
+fn after_release(names: &'static [&str], script: impl AsyncFn(World) + Sync) {
+    let app = move |node: NodeBuilder, world: &World| {
+        let is_first = one_partition(world).broker().records(IN).is_empty();
+        let names = if is_first { &["old"] } else { names };
+        names.iter().fold(node.register(List), |node, name| node.source(json(world).name(name)))
+    };
+    passes(Sim::new(app).nodes(1), 1, async |world: World| {
+        world.broker().set_fault_rate(0.0);
+        world.advance(secs(2)).await;
+        send(&world, "a", 0..10);
+        world.advance(secs(3)).await;
+        send(&world, "a", [10]);
+        // The checkpoint does not have this record yet.
+        while list(&world, "a").await.len() < 11 {
+            world.advance(millis(5)).await;
+        }
+        world.crash(1);
+        send(&world, "a", [11]);
+        world.restart(1);
+        world.advance(secs(10)).await;
+        script(world).await;
+    });
+}
+
+#[test]
+fn renamed_source_waits_for_an_operator_who_resumes_it_or_replays() {
+    for replays in [false, true] {
+        after_release(&[IN], async |world| {
+            assert_mentions(&stopped(&world).await, &["\"old\"", "`duractor sources resume in`"]);
+            assert_eq!(list(&world, "a").await, Vec::from_iter(0..11));
+            if replays {
+                sources(&world).seek(IN, None, Seek::Earliest, true).await.unwrap();
+                assert_list(&world, "a", (0..11).chain(0..12)).await;
+            } else {
+                sources(&world).resume(IN).await.unwrap();
+                assert_list(&world, "a", 0..12).await;
+            }
+        });
+    }
+}
+
+#[test]
+fn second_source_of_a_topic_reads_it_from_the_start() {
+    after_release(&["old", IN], async |world| assert_eq!(list(&world, "a").await.len(), 24));
+}
