@@ -444,9 +444,13 @@ mod slow {
     #[ignore = "slow; .ci/full runs it"]
     fn steady() {
         let line = "steady --seconds 3 --window-seconds 0.5 --entities 50 --callers 6";
-        let results = bench(line, 7, "nodes errors");
-        assert!(results[0]["rss_mb"].as_f64() > Some(0.0), "{results:?}");
-        assert!(results[6]["last_over_first"].as_f64() > Some(0.0), "{results:?}");
+        let results = results(BENCH, &format!("{line} --probe-seconds 0.02 --json"));
+        let has = |row: &Value, field: &str| row[field].as_f64() > Some(0.0);
+        assert!(results[..6].iter().all(|row| has(row, "rss_mb")), "{results:?}");
+        assert!(has(&results[results.len() - 1], "last_over_first"), "{results:?}");
+        let writer = results.iter().find(|row| row["thread"] == "duractor-log");
+        let is_counted = writer.is_some_and(|row| has(row, "written_bytes"));
+        assert_eq!(is_counted, cfg!(target_os = "linux"), "{results:?}");
     }
 
     #[test]

@@ -229,8 +229,9 @@ pub(crate) struct Commands {
 /// events. It seals and merges files as they fill, and begins a scrub after a minute. A full backup
 /// starts after 40% of the time, and an erasure after 60%.
 ///
-/// Each window produces one result, with the largest node's `rss_mb` and `log_mb`. The last result
-/// has the rate of the last sixth over that of the first, and the worst window over the median.
+/// Each window produces one result, with the largest node's `rss_mb` and `log_mb`. Then each
+/// kind of thread has one with its work per command in the last third, summed over the nodes. The last
+/// result has the rate of the last sixth over that of the first, and the worst window over the median.
 #[derive(Debug, Args)]
 pub(crate) struct Steady {
     /// Duration of the load, in seconds.

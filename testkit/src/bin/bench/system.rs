@@ -5,6 +5,7 @@
 //! report peak memory nor evict files from the page cache.
 
 use std::{
+    collections::BTreeMap,
     fs::{self, File},
     io,
     path::{Path, PathBuf},
@@ -155,4 +156,31 @@ fn files(dir: &Path) -> io::Result<Vec<PathBuf>> {
         }
     }
     Ok(files)
+}
+
+/// The work of some threads so far.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Work {
+    pub cpu_ns: u64,
+    pub switches: u64,
+    /// The bytes of system calls, whether or not they reach the disk.
+    pub read_bytes: u64,
+    pub written_bytes: u64,
+}
+
+/// Returns the work of these processes' running threads, by name. It is empty except on Linux.
+pub(crate) fn work_by_thread(processes: &[u32]) -> BTreeMap<String, Work> {
+    let mut all = BTreeMap::<_, Work>::new();
+    let lists = processes.iter().flat_map(|it| fs::read_dir(format!("/proc/{it}/task")));
+    for thread in lists.flatten().flatten() {
+        let read = |name| fs::read_to_string(thread.path().join(name)).unwrap_or_default();
+        let (schedstat, io) = (read("schedstat"), read("io"));
+        let word = |text: &str, at| text.split_whitespace().nth(at)?.parse::<u64>().ok();
+        let work = all.entry(read("comm").trim().to_owned()).or_default();
+        work.cpu_ns += word(&schedstat, 0).unwrap_or(0);
+        work.switches += word(&schedstat, 2).unwrap_or(0);
+        work.read_bytes += word(&io, 1).unwrap_or(0);
+        work.written_bytes += word(&io, 3).unwrap_or(0);
+    }
+    all
 }

@@ -1,5 +1,7 @@
 //! `steady`: a default cluster under load for a long time.
 
+use std::collections::BTreeMap;
+
 use super::{
     commands::{NODES, drive, elections_since, look, on, on_all, start, terms},
     service::{Arrivals, EVENT_BYTES, Load, Order, SNAPSHOTS},
@@ -26,11 +28,18 @@ pub(crate) async fn run(run: &Run, args: &Steady) -> Result {
         on::<()>(&cluster, 1, order).await
     };
     let (mut rates, mut errors) = (Vec::new(), Vec::new());
+    let windows = (args.seconds / args.window_seconds).ceil() as u32;
+    // The threads' work before the last third, and the commands since.
+    let (mut before, mut commands) = (BTreeMap::new(), 0.0);
     let sample = async {
         let mut since = began;
-        for window in 1..=(args.seconds / args.window_seconds).ceil() as u32 {
+        for window in 1..=windows {
+            if window == windows * 2 / 3 + 1 {
+                (before, commands) = (system::work_by_thread(&cluster.pids()), 0.0);
+            }
             sleep_until(began + Duration::from_secs_f64(args.window_seconds) * window).await;
             let (calls, failed) = look(&cluster).await?;
+            commands += calls.count as f64;
             let took = std::mem::replace(&mut since, Instant::now()).elapsed();
             let rate = calls.count as f64 / took.as_secs_f64();
             let rss = cluster.pids().into_iter().filter_map(|it| system::rss_bytes_of(it).ok());
@@ -51,6 +60,18 @@ pub(crate) async fn run(run: &Run, args: &Steady) -> Result {
         Ok(())
     };
     tokio::try_join!(sample, at(0.4, Order::FullBackup), at(0.6, Order::Erase))?;
+    for (thread, now) in system::work_by_thread(&cluster.pids()) {
+        let before = before.get(&thread).copied().unwrap_or_default();
+        let each =
+            |now: u64, before: u64| now.saturating_sub(before) as f64 / f64::max(commands, 1.0);
+        let row = Row::new("steady_threads")
+            .with("thread", thread)
+            .number("cpu_us", each(now.cpu_ns, before.cpu_ns) / 1e3)
+            .number("switches", each(now.switches, before.switches))
+            .number("read_bytes", each(now.read_bytes, before.read_bytes))
+            .number("written_bytes", each(now.written_bytes, before.written_bytes));
+        run.print_counts(&row)?;
+    }
     on_all::<()>(&cluster, Order::Drive(None)).await?;
 
     let elections = elections_since(&cluster, began_in).await?;
