@@ -596,6 +596,18 @@ impl Replica {
         JournalError::Unavailable { shard: self.shard, reason: reason.to_owned() }
     }
 
+    /// Returns whether every member has the log up to `index`. Only the leader knows that, so a
+    /// follower assumes it of the members that it has a link to.
+    pub(crate) fn is_on_all(&self, index: u64) -> bool {
+        let metrics = self.metrics().clone();
+        let has = |member: u64| match &metrics.replication {
+            Some(all) => all.get(&member).copied().flatten().is_some_and(|at| at.index >= index),
+            None => self.peers.is_up(Member::from_u64(member)),
+        };
+        let mut members = metrics.membership_config.membership().nodes();
+        members.all(|(id, _)| *id == metrics.id || has(*id))
+    }
+
     /// Lets the engine purge entries up to `upto` that no live member needs, and entries up to
     /// `must` in any case.
     pub(crate) async fn purge(&self, upto: u64, must: u64) {

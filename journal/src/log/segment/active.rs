@@ -145,14 +145,9 @@ impl Live {
         })
     }
 
-    /// Iterates over a shard's entities in this segment, in insertion order. The index is locked
-    /// for one chunk of them at a time.
-    pub(crate) fn entities(&self, shard: ShardId) -> impl Iterator<Item = EntityId> {
-        self.entities_from(shard, 0).map(|(_, entity)| entity)
-    }
-
-    /// Like [`entities`](Self::entities), without the first `from`, and with their numbers.
-    fn entities_from(
+    /// Iterates over a shard's entities in this segment, except the first `from`, in insertion order
+    /// and with their numbers. The index is locked for one chunk of them at a time.
+    pub(crate) fn entities_from(
         &self,
         shard: ShardId,
         mut from: usize,
@@ -262,12 +257,12 @@ mod tests {
             live.with(|index| index.delete(&id(n), Seq(1), ShardId(0), Term(1), Position::ZERO));
         };
         (0..ENTITIES_PER_LOCK).for_each(note);
-        let mut entities = live.entities(ShardId(0));
+        let mut entities = live.entities_from(ShardId(0), 0).map(|(_, entity)| entity);
         assert_eq!(entities.next(), Some(id(0)));
         [0, ENTITIES_PER_LOCK].into_iter().for_each(note);
         let others: Vec<_> = entities.collect();
         assert_eq!(others, (1..=ENTITIES_PER_LOCK).map(id).collect::<Vec<_>>(), "each once");
-        assert_eq!(live.entities(ShardId(1)).next(), None);
+        assert_eq!(live.entities_from(ShardId(1), 0).next(), None);
     }
 
     /// Cause: every seek collected and sorted all entities of a segment. Consequence: a scrub took

@@ -71,10 +71,10 @@ impl Sealing<'_> {
             // Keep every shard: its later entries may be in segments that still exist.
             index.shards.iter().map(|(shard, i)| (*shard, mark(i))).collect()
         });
-        let entities = marks.keys().flat_map(|shard| live.entities(*shard));
-        let mut entities: Vec<_> = entities.map(|id| (id.hash64(), id)).collect();
+        let entities = marks.keys().flat_map(|shard| live.entities_from(*shard, 0));
+        let mut entities: Vec<_> = entities.map(|(at, id)| (id.hash64(), id, at)).collect();
         entities
-            .retain(|(hash, _)| !self.set.replaced_after(self.set.map().of_hash(*hash), live.id));
+            .retain(|(hash, ..)| !self.set.replaced_after(self.set.map().of_hash(*hash), live.id));
         dropped::prune(self.set, (live.id, live.id), &mut marks);
         self.mark_children((live.id, live.id), &mut marks);
         entities.sort_unstable();
@@ -85,18 +85,21 @@ impl Sealing<'_> {
             buffer.copy_from_slice(part);
             Ok(())
         };
+        // Only a checkpoint puts a sealed file after a segment, so the filters are rarely needed.
+        let is_before_a_file = self.set.sealed.last().is_some_and(|it| it.header.last > live.id);
         self.build((live.id, live.id, 1), &marks, |builder| {
             let mut buffer = Vec::new();
-            for (hash, entity) in &entities {
+            for (hash, entity, at) in &entities {
                 let shard = self.set.holder(self.set.map().of_hash(*hash));
                 self.check_stopped()?;
                 if self.set.omit(entity, self.marked) {
                     continue;
                 }
-                let known = live.with(|index| index.entities.get(entity).cloned());
-                let known = known.unwrap_or_default();
-                let deleted_to =
-                    known.deleted_to.max(self.set.deleted_after(entity, live.id, self.marked)?);
+                let known = live.with(|index| index.entities[*at as usize].clone());
+                let deleted_to = known.deleted_to.max(match is_before_a_file {
+                    true => self.set.deleted_after(entity, live.id, self.marked)?,
+                    false => self.set.deleted_in_segments(entity, self.marked),
+                });
                 let deleted_to = match planted!(PurgeRetained) {
                     true => deleted_to.max(Some(known.last_seq)),
                     false => deleted_to,

@@ -67,7 +67,8 @@ pub struct LogConfig {
     /// With two more than this, appends wait for any segments that can be sealed. Each segment
     /// keeps its index in memory, at 100 to 190 bytes per event. Lagging replicas catch up from
     /// these segments if they are no further behind, and while a live replica is doing so, four
-    /// times as many may wait.
+    /// times as many may wait. Entries that all replicas have are released earlier if the indexes
+    /// take more than a quarter of this many segments' size, except those of the newest full one.
     pub unsealed_segments: usize,
     /// Bytes of recent entries to cache across all groups, for replicas that follow closely.
     /// Defaults to 32 MiB. Entries that are not yet durable or applied are always kept.

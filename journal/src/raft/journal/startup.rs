@@ -246,6 +246,11 @@ async fn serve_log_requests(
                 // An error means that the journal is shutting down.
                 None => drop(supervisor.cast(SupervisorMessage::Release(shard))),
             },
+            LogRequest::Trim { shard, upto } => {
+                if let Some(replica) = registry.replica(shard).filter(|it| it.is_on_all(upto)) {
+                    spawn(Box::pin(async move { replica.purge(upto, 0).await }));
+                }
+            }
             LogRequest::Repair(shard, error) => damage_reporter.report(shard, &error),
         }
     }

@@ -694,6 +694,45 @@ async fn stopped_replica_does_not_pin_segments() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn segments_with_large_indexes_are_sealed_early_unless_a_member_needs_them() {
+    for (event_bytes, is_one_down, segments) in [(1, false, 2), (1, true, 5), (2_000, false, 5)] {
+        let mut cluster = Cluster::default();
+        for n in 1..=3 {
+            let config = LogConfig { segment_bytes: 16 << 10, ..log_config() };
+            let env = env(&CrashDisk::default(), n.into());
+            cluster.nodes.push(open(&cluster.net, n, config, env).await);
+        }
+        cluster.initialize(3).await;
+        let (owner, epoch) = cluster.claim().await;
+        if is_one_down {
+            let other = (cluster.index_of(&owner) + 1) % 3;
+            cluster.nodes.remove(other).shutdown().await;
+        }
+        let running: Vec<_> =
+            cluster.nodes.iter().flat_map(|it| it.replica(SHARD)).map(|it| it.me()).collect();
+        for node in &running {
+            let receiver = lock(&cluster.net.receivers)[&(*node, Channel::Journal as u8)].clone();
+            for peer in running.iter().copied().filter(|peer| peer != node) {
+                receiver.event(Event::Up { peer, session: 1 });
+            }
+        }
+        for round in 0..60 {
+            let append = |n: u32| {
+                let entity = EntityId::new("order", &format!("{round}-{n}")).expect("valid");
+                owner.append(AppendBatch { entity, ..large_batch(epoch, 0, event_bytes) })
+            };
+            let appends = (0..if event_bytes == 1 { 40 } else { 2 }).map(append);
+            futures_util::future::try_join_all(appends).await.expect("appended");
+        }
+        sleep(Duration::from_secs(10)).await;
+        for node in &cluster.nodes {
+            assert_eq!(node.usage().segments, segments, "{event_bytes} bytes, {is_one_down}");
+        }
+        cluster.end().await;
+    }
+}
+
 /// Cause: a follower's engine woke 100 times per second to check its election timeout, even while
 /// it was in contact with its leader. Consequence: an idle node with many groups was busy. Fix:
 /// elections are disabled while a replica follows a leader.

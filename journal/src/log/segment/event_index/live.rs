@@ -162,3 +162,31 @@ impl Postings for LiveBlock<'_> {
         least..=greatest
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn merged_postings_find_each_batch_of_any_range() {
+        // The two labels share a list, and the longest run crosses a block.
+        let of = |batch: usize| match batch {
+            10..20 => (Label(64), 1),
+            30..40 => (Label(0), 2),
+            _ => (Label(0), 1),
+        };
+        let mut index = LiveIndex::default();
+        for (label, events) in (0..BLOCK_BATCHES + 9).map(of) {
+            index.labels = vec![(label, events)];
+            index.push(FIRST_TIME_KEY, events);
+        }
+        assert_eq!(index.lists[0].len(), 6);
+        for batches in [0..5, 5..35, 12..13, 35..BLOCK_BATCHES, BLOCK_BATCHES..BLOCK_BATCHES + 9] {
+            let mut found = Vec::new();
+            let block = index.block(batches.clone()).expect("the index is complete");
+            block.each(&(0..=0), |hit| found.push((hit.batch as usize, hit.events)));
+            let expected = batches.filter(|it| of(*it).0 == Label(0)).map(|it| (it, of(it).1));
+            assert_eq!(found, Vec::from_iter(expected));
+        }
+    }
+}

@@ -44,6 +44,8 @@ const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The factor by which the number of unsealed segments may exceed its target for the sake of
 /// lagging replicas.
 const LAGGING_REPLICA_FACTOR: usize = 4;
+/// The size of the full segments that may wait, divided by the memory budget of their indexes.
+const BYTES_PER_INDEX_BYTE: u64 = 4;
 
 /// The state of the maintenance worker.
 pub(crate) struct Maintenance {
@@ -69,6 +71,8 @@ pub(crate) enum LogRequest {
     /// A group's entries are blocking sealing. Release those up to index `upto` once no member
     /// needs them, and those up to `must` immediately.
     Release { shard: ShardId, upto: u64, must: u64 },
+    /// Sealing would free memory. Release the entries up to `upto` only if all members have them.
+    Trim { shard: ShardId, upto: u64 },
     /// A shard's files are damaged.
     Repair(ShardId, JournalError),
 }
@@ -118,7 +122,7 @@ impl Maintenance {
             self.shared.condemned.review(&self.shared.files);
             self.shared.purge.lock().failed = done.and_then(|()| self.damages.check()).err();
             let waits = self.request_release(self.allowed_unsealed());
-            let waits = waits.or_else(|| self.release_condemned());
+            let waits = waits.or_else(|| self.release_condemned()).or_else(|| self.request_trim());
             let delay = if waits.is_some() { RETRY_DELAY } else { delay };
             let delay = self.shared.full.remaining().map_or(delay, |left| left.min(delay));
             self.renew_entries();
@@ -213,15 +217,39 @@ impl Maintenance {
             Obstacle::Entries(id) => Some(id.index),
             Obstacle::Mark => None,
         };
+        self.clear_obstacles(newest, |shard, upto| {
+            let must = must(shard).unwrap_or(0);
+            LogRequest::Release { shard, upto, must }
+        })
+    }
+
+    /// Like `request_release`, for the full segments whose indexes exceed their memory budget. The
+    /// newest full segment is exempt, because backups and other replicas may still be reading it.
+    fn request_trim(&self) -> Option<ShardId> {
+        let (set, config) = (self.shared.files.now(), &self.shared.config);
+        let mut budget =
+            config.unsealed_segments as u64 * config.segment_bytes / BYTES_PER_INDEX_BYTE;
+        let fits = |live: &&Arc<Live>| {
+            let left = budget.checked_sub(live.with(|index| index.bytes()) as u64);
+            left.inspect(|left| budget = *left).is_some()
+        };
+        let allowed = set.live.iter().rev().skip(1).take_while(fits).count().max(1);
+        let newest = newest_excess_segment(&set, allowed)?;
+        self.clear_obstacles(newest, |shard, upto| LogRequest::Trim { shard, upto })
+    }
+
+    /// Sends a request for each group whose entries prevent a segment from being sealed, and asks the
+    /// writer for a missing marker. Returns a group that is blocking sealing, if any.
+    fn clear_obstacles(
+        &self,
+        newest: &Live,
+        request: impl Fn(ShardId, u64) -> LogRequest,
+    ) -> Option<ShardId> {
         let mut waits = None;
         for (shard, obstacle) in self.shared.obstacles(newest) {
             waits = waits.or(Some(shard));
             match obstacle {
-                Obstacle::Entries(id) => {
-                    let upto = id.index;
-                    let must = must(shard).unwrap_or(0);
-                    self.log_request(LogRequest::Release { shard, upto, must });
-                }
+                Obstacle::Entries(id) => self.log_request(request(shard, id.index)),
                 Obstacle::Mark => {
                     let shared = self.shared.clone();
                     let segment = newest.id;
