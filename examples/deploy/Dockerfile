@@ -4,6 +4,8 @@ WORKDIR /src
 COPY . .
 # Pass `--build-arg DURACTOR_COMMIT=$(git rev-parse HEAD)` to have the status name the commit.
 ARG DURACTOR_COMMIT
+# Optimize across crates. The service needs less CPU time, and the build takes longer.
+ENV CARGO_PROFILE_RELEASE_LTO=thin CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
     cargo build --locked --release -p orders -p duractor-cli \
