@@ -7,7 +7,7 @@ use duractor_journal::Timestamp;
 use super::{
     client::{Bounds, BrokerError, in_time},
     metrics::LocalSources,
-    position::{Mismatch, verify},
+    position::{Mismatch, compare, verify},
     progress::{Attached, Checkpoint, Cursor, List, Order, Partition},
 };
 use crate::{entity::error::AskError, runtime::node_context::NodeContext};
@@ -229,7 +229,7 @@ impl Sources {
         let mut moved = Vec::new();
         for (partition, (old, _)) in node.order(None, partition).await?.partitions {
             let Checkpoint { cursor, is_stopped, .. } = old.checkpoint;
-            let (Bounds { first, end, topic_id }, mismatch) = match partition < count {
+            let (bounds @ Bounds { first, end, topic_id }, mismatch) = match partition < count {
                 true => verify(&node.source, partition, cursor).await?,
                 false => (Bounds { first: 0, end: 0, topic_id: None }, Some(Mismatch::Replaced)),
             };
@@ -239,9 +239,13 @@ impl Sources {
                 Seek::Offset(offset) if (first..=end).contains(&offset) => offset,
                 Seek::Offset(_) => return Err(SourceError::OutOfBounds { partition, first, end }),
             };
-            // Retention may have removed the evidence since the reader stopped.
-            let is_replaced =
-                mismatch == Some(Mismatch::Replaced) || is_stopped && mismatch.is_none();
+            let is_replaced = match mismatch {
+                // Retention may have removed the evidence since the reader stopped.
+                None if is_stopped => {
+                    compare(&node.source, partition, cursor, bounds).await? != Some(true)
+                }
+                _ => mismatch == Some(Mismatch::Replaced),
+            };
             if next < cursor.next && !is_replaced && !replay {
                 return Err(SourceError::WouldReplay { partition, from: next });
             }

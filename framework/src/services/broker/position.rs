@@ -28,14 +28,25 @@ pub(super) async fn verify(
     let has_other_id = cursor.topic_id.zip(bounds.topic_id).is_some_and(|(old, new)| old != new);
     let mut is_replaced = is_shorter || has_other_id && cursor.last.is_some();
     // The record is better evidence than the id, which a migration of the topic changes.
-    if let Some((offset, hash)) = cursor.last.filter(|it| !is_shorter && it.0 >= bounds.first) {
-        let mut records = source.broker.read(&source.topic, partition, offset);
-        if let Some(record) = find(&mut records, offset).await?.filter(|it| it.offset == offset) {
-            is_replaced = record.hash() != hash;
-        }
+    if !is_shorter && let Some(is_same) = compare(source, partition, cursor, bounds).await? {
+        is_replaced = !is_same;
     }
     let removed = (bounds.first > cursor.next).then_some(Mismatch::Removed);
     Ok((bounds, is_replaced.then_some(Mismatch::Replaced).or(removed)))
+}
+
+/// Returns whether a partition has the cursor's last record, or `None` if it has none at that offset.
+pub(super) async fn compare(
+    source: &Source,
+    partition: u32,
+    cursor: Cursor,
+    Bounds { first, end, .. }: Bounds,
+) -> Result<Option<bool>, BrokerError> {
+    let Some((offset, hash)) = cursor.last.filter(|it| (first..end).contains(&it.0)) else {
+        return Ok(None);
+    };
+    let found = find(&mut source.broker.read(&source.topic, partition, offset), offset).await?;
+    Ok(found.filter(|it| it.offset == offset).map(|it| it.hash() == hash))
 }
 
 /// Returns the first record at or after an offset, or `None` if the partition ends before that.

@@ -11,7 +11,7 @@ use duractor_journal::EntityId;
 use super::{
     client::{BrokerError, in_time},
     metrics::LocalSources,
-    position::find,
+    position::compare,
     progress::{Attached, Carry, Partition},
     source::Source,
 };
@@ -22,7 +22,7 @@ use crate::{
         effect::{Effect, Handle, Persist},
         erased_effect::BoxError,
         event_sourced::EventSourced,
-        system_state::inbox::SOURCE_KIND,
+        system_state::inbox::{SOURCE_KIND, SOURCE_NAMES_KIND},
     },
 };
 
@@ -39,7 +39,7 @@ pub(super) struct Added(String);
 pub(super) struct Add(String);
 
 impl EventSourced for SourceNames {
-    const KIND: &'static str = "duractor.sources";
+    const KIND: &'static str = SOURCE_NAMES_KIND;
     type State = BTreeSet<String>;
     type Event = Added;
     type Commands = (Add,);
@@ -80,12 +80,12 @@ pub(super) async fn inherited(
     former: &BTreeSet<String>,
     count: u32,
 ) -> Result<Vec<(u32, Partition)>, BoxError> {
-    let (mut furthest, mut inherited) = (0, Vec::new());
+    let (mut furthest, mut inherited) = (None, Vec::new());
     for old in former {
         let view = node.ask_at(&EntityId::new(SOURCE_KIND, old)?, &Carry(None, None)).await?;
         let partitions = view.partitions.into_iter().filter(|it| it.0 < count);
         let partitions: Vec<_> = partitions.map(|(at, (it, _))| (at, it)).collect();
-        let read = partitions.iter().map(|it| it.1.checkpoint.cursor.next).sum();
+        let read = Some(partitions.iter().map(|it| it.1.checkpoint.cursor.next).sum::<u64>());
         if read <= furthest || !has_records_of(&node.source, &partitions).await? {
             continue;
         }
@@ -111,13 +111,9 @@ async fn has_records_of(
     partitions: &[(u32, Partition)],
 ) -> Result<bool, BrokerError> {
     for (at, partition) in partitions {
-        let Some((offset, hash)) = partition.checkpoint.cursor.last else { continue };
         let bounds = in_time(source.broker.bounds(&source.topic, *at)).await?;
-        if (bounds.first..bounds.end).contains(&offset) {
-            let found = find(&mut source.broker.read(&source.topic, *at, offset), offset).await?;
-            if found.is_some_and(|it| (it.offset, it.hash()) == (offset, hash)) {
-                return Ok(true);
-            }
+        if compare(source, *at, partition.checkpoint.cursor, bounds).await? == Some(true) {
+            return Ok(true);
         }
     }
     Ok(false)

@@ -20,7 +20,10 @@ use crate::{
     config::SiteSection,
     entity::{
         error::AskError,
-        system_state::{inbox::SOURCE_KIND, is_reserved},
+        system_state::{
+            inbox::{SOURCE_KIND, SOURCE_NAMES_KIND},
+            is_reserved,
+        },
         txn_coordinator::COORDINATOR,
     },
     runtime::node_context::NodeContext,
@@ -37,7 +40,7 @@ const SHARED_KINDS: [&str; 8] = [
     "duractor.leases",
     "duractor.schedule",
     SOURCE_KIND,
-    "duractor.sources",
+    SOURCE_NAMES_KIND,
 ];
 
 pub(super) const NO_HOOKS: &str = "this node has other sites in its settings, but does not run \

@@ -63,16 +63,16 @@ impl List {
 }
 
 /// Starts a node that has read a topic, and returns it with the source's status.
-async fn start(root: &Path, records: u64, rejects_odd: bool) -> (Node, SourceStatus) {
+async fn start(root: &Path, name: &str, records: u64, rejects_odd: bool) -> (Node, SourceStatus) {
     let source = Source::new(Topic(records), "numbers", move |record| match record.offset {
         offset if rejects_odd && offset % 2 == 1 => Err("it is odd".into()),
         number => Ok(Some(Route::to::<List, _>("all", Push { number })?)),
     });
     let mut config = duractor::config::Config::default();
     config.log.segment_bytes = super::app::SEGMENT_BYTES;
-    let node = Node::builder(root).storage(&config).register(List).source(source);
+    let node = Node::builder(root).storage(&config).register(List).source(source.name(name));
     let node = node.start().await.unwrap();
-    let status = async || node.sources().status("numbers").await.unwrap();
+    let status = async || node.sources().status(name).await.unwrap();
     let has_read = async || status().await.partitions.iter().any(|it| it.position == records);
     until("the topic is read", has_read).await;
     let status = status().await;
@@ -80,7 +80,7 @@ async fn start(root: &Path, records: u64, rejects_odd: bool) -> (Node, SourceSta
 }
 
 pub(super) async fn write(root: &Path) {
-    let (node, _) = start(root, 5, true).await;
+    let (node, _) = start(root, "numbers", 5, true).await;
     node.sources().discard("numbers", Some((0, 3))).await.unwrap();
     node.shutdown().await;
 }
@@ -88,7 +88,7 @@ pub(super) async fn write(root: &Path) {
 #[tokio::test]
 async fn stored_source_continues_and_retries_its_dead_letter() {
     let root = unpack("sources.bin");
-    let (node, status) = start(root.path(), 6, false).await;
+    let (node, status) = start(root.path(), "numbers", 6, false).await;
     assert_eq!(
         (status.dead_letters(), node.sources().retry("numbers", None).await.unwrap()),
         (1, 1)
@@ -96,5 +96,13 @@ async fn stored_source_continues_and_retries_its_dead_letter() {
     let list = async || node.entity::<List>("all").unwrap().read().await.unwrap();
     until("the letter is retried", async || list().await.len() == 5).await;
     assert_eq!(list().await, [0, 2, 4, 5, 1]);
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn stored_name_stops_a_renamed_source() {
+    let root = unpack("source-names.bin");
+    let (node, status) = start(root.path(), "renamed", 5, false).await;
+    assert!(status.partitions[0].is_stopped, "{status:?}");
     node.shutdown().await;
 }

@@ -167,8 +167,9 @@ fn operator_pauses_skips_and_replays() {
     });
 }
 
-/// Runs a source named `old` over ten records, and then a release that has the sources `names`.
-fn after_release(names: &'static [&str], script: impl AsyncFn(World) + Sync) {
+/// Runs a source named `old` over `count` records and one more, and then a release that has the
+/// sources `names`.
+fn after_release(count: u64, names: &'static [&str], script: impl AsyncFn(World) + Sync) {
     let app = move |node: NodeBuilder, world: &World| {
         let is_first = one_partition(world).broker().records(IN).is_empty();
         let names = if is_first { &["old"] } else { names };
@@ -177,15 +178,15 @@ fn after_release(names: &'static [&str], script: impl AsyncFn(World) + Sync) {
     passes(Sim::new(app).nodes(1), 1, async |world: World| {
         world.broker().set_fault_rate(0.0);
         world.advance(secs(2)).await;
-        send(&world, "a", 0..10);
+        send(&world, "a", 0..count);
         world.advance(secs(3)).await;
-        send(&world, "a", [10]);
+        send(&world, "a", [count]);
         // The checkpoint does not have this record yet.
-        while list(&world, "a").await.len() < 11 {
+        while !list(&world, "a").await.contains(&count) {
             world.advance(millis(5)).await;
         }
         world.crash(1);
-        send(&world, "a", [11]);
+        send(&world, "a", [count + 1]);
         world.restart(1);
         world.advance(secs(10)).await;
         script(world).await;
@@ -195,9 +196,11 @@ fn after_release(names: &'static [&str], script: impl AsyncFn(World) + Sync) {
 #[test]
 fn renamed_source_waits_for_an_operator_who_resumes_it_or_replays() {
     for replays in [false, true] {
-        after_release(&[IN], async |world| {
+        after_release(10, &[IN], async |world| {
             assert_mentions(&stopped(&world).await, &["\"old\"", "`duractor sources resume in`"]);
             assert_eq!(list(&world, "a").await, Vec::from_iter(0..11));
+            let refused = sources(&world).seek(IN, None, Seek::Earliest, false).await;
+            assert!(matches!(refused, Err(SourceError::WouldReplay { .. })), "{refused:?}");
             if replays {
                 sources(&world).seek(IN, None, Seek::Earliest, true).await.unwrap();
                 assert_list(&world, "a", (0..11).chain(0..12)).await;
@@ -210,6 +213,16 @@ fn renamed_source_waits_for_an_operator_who_resumes_it_or_replays() {
 }
 
 #[test]
+fn source_that_is_renamed_before_its_position_has_moved_is_recognized() {
+    after_release(0, &[IN], async |world| {
+        assert_mentions(&stopped(&world).await, &["\"old\""]);
+        assert_eq!(sources(&world).status(IN).await.unwrap().partitions[0].position, 0);
+        sources(&world).resume(IN).await.unwrap();
+        assert_list(&world, "a", 0..2).await;
+    });
+}
+
+#[test]
 fn second_source_of_a_topic_reads_it_from_the_start() {
-    after_release(&["old", IN], async |world| assert_eq!(list(&world, "a").await.len(), 24));
+    after_release(10, &["old", IN], async |world| assert_eq!(list(&world, "a").await.len(), 24));
 }
