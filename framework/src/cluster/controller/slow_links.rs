@@ -15,7 +15,10 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, sleep_until};
 
 use super::context::ClusterContext;
-use crate::{cluster::protocol::wire::Request, support::locks::lock};
+use crate::{
+    cluster::{planner::health::SLOW_LINK, protocol::wire::Request},
+    support::locks::lock,
+};
 
 /// The wait from which a link is slow, and the interval between measurements. A link that carries
 /// more than 4 MB/s empties its window in less.
@@ -38,7 +41,6 @@ pub(crate) struct LinkProber {
 
 #[derive(Debug, Default)]
 struct Findings {
-    slow: BTreeSet<Member>,
     overloaded: Option<Instant>,
 }
 
@@ -59,7 +61,7 @@ impl LinkProber {
             })
             .collect();
         if suspects.is_empty() {
-            return lock(&self.findings).slow.clear();
+            return;
         }
         let (ours, findings) = (shared.clone(), self.findings.clone());
         shared.spawn(async move {
@@ -110,11 +112,10 @@ impl Findings {
         let unhealthy = shared.reported_unhealthy().unwrap_or_default();
         let is_slow = |(member, others): &&Suspect| {
             // The lane also clears when a checkpoint replaces the entries, so only a member that
-            // has caught up shows that its link has recovered.
-            self.slow.contains(member) && unhealthy.contains_key(member)
+            // keeps up shows that its link has recovered. Another leader may have measured it.
+            unhealthy.get(member).is_some_and(|reason| reason.ends_with(SLOW_LINK))
                 || may_blame && is_silent(member) && is_quorum_within(others, FAST)
         };
-        self.slow = suspects.iter().filter(is_slow).map(|(member, _)| *member).collect();
-        self.slow.clone()
+        suspects.iter().filter(is_slow).map(|(member, _)| *member).collect()
     }
 }

@@ -39,6 +39,8 @@ const HOLD_MS: u64 = 5_000;
 const RECOVER_MS: u64 = 30_000;
 /// A relapse within this time doubles the recovery time, up to a factor of 16.
 const FORGET_MS: u64 = 3_600_000;
+/// The end of the reason for a slow link. Members exchange reasons only as text.
+pub(crate) const SLOW_LINK: &str = "is too slow for replication";
 
 /// The members' recent measurements that the [`View`] lacks.
 #[derive(Debug, Default)]
@@ -152,7 +154,7 @@ fn symptom(view: &View, measured: &Measurements, member: Member) -> Option<Strin
         return Some("its tasks run late".to_owned());
     }
     if let Some((from, _)) = slow_links.iter().find(|(_, slow)| slow.contains(&member)) {
-        return Some(format!("its link from node {} is too slow for replication", from.node));
+        return Some(format!("its link from node {} {SLOW_LINK}", from.node));
     }
     let (reach, miss) = seen(view, member);
     // A single broken link does not show which side is at fault.
