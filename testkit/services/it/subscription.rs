@@ -23,6 +23,9 @@ const PATIENCE: Duration = secs(120);
 /// The most that a subscription with a few signals per month may store, at any age.
 const MAX_EVENTS: u64 = 60;
 const MAX_SNAPSHOT_BYTES: usize = 1_500;
+/// In addition, the run counts its inputs for their idempotency keys, and begins again after this many.
+const COUNTED_INPUTS: usize = 1_000;
+const BYTES_PER_INPUT: usize = 11;
 
 /// The cents of each idempotency key. Charges wait while a test holds the lock.
 type Bank = Arc<Mutex<BTreeMap<String, u64>>>;
@@ -126,7 +129,9 @@ impl Customer {
         }
         let events = info.revision.0 - info.deleted_to.0;
         assert!(events <= MAX_EVENTS, "{events} events are stored");
-        assert!((1..=MAX_SNAPSHOT_BYTES).contains(&bytes), "the snapshot has {bytes} bytes");
+        let counted = self.bank.lock().await.len() % COUNTED_INPUTS;
+        let most = MAX_SNAPSHOT_BYTES + BYTES_PER_INPUT * counted;
+        assert!((1..=most).contains(&bytes), "the snapshot has {bytes} bytes");
     }
 }
 
