@@ -58,12 +58,26 @@ async fn measure(client: &Client) -> Result<(Status, PerNode<NodeDiagnostics>)> 
     }
 }
 
+/// Reads the state of the backups. Waits for an archiver that is starting, as after a restart.
+async fn read_backups(client: &Client) -> Result<Backups> {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        let backups = client.get::<Backups>(Route::api("backup")).await?.value;
+        let is_starting =
+            backups.location.is_some() && !backups.active && backups.problems.is_empty();
+        if !is_starting || Instant::now() >= deadline {
+            return Ok(backups);
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
 pub(crate) async fn run(client: &Client, out: &Output) -> Result {
     let (status, measured) = measure(client).await?;
     let mut findings = examine(&status, &measured);
     let mut skipped = unmeasured(&measured);
     let mut skip = |check, why: &str| skipped.push(Skipped { check, message: why.to_owned() });
-    match client.get::<Backups>(Route::api("backup")).await.map(|reply| reply.value) {
+    match read_backups(client).await {
         Ok(backups) if backups.location.is_some() => findings.extend(copies::backups(backups)),
         Ok(_) => skip(Check::Backups, "backups are off, or this site is not the primary"),
         Err(failure) => findings.push(unknown(Check::Backups, &failure)),
