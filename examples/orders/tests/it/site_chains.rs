@@ -37,6 +37,8 @@ mod slow {
                 ("DURACTOR_SITE_FOLLOW", follow),
                 ("DURACTOR_SITE_PEERS", &*peers),
                 ("DURACTOR_SITE_TOKEN", TOKEN),
+                // The node's command can then be repeated, although it has `--bootstrap`.
+                ("DURACTOR_CLUSTER_BOOTSTRAP_EXPECT", "1"),
             ];
             Cluster::start_at(&ports[3 * at..3 * at + 3], &variables, &[]).await
         };

@@ -132,8 +132,10 @@ async fn killing_two_of_three_nodes_fires_the_alerts() {
     // Only nodes with a witness or a tier have these metrics, and their own tests check them.
     let words = words
         .filter(|word| !["duractor_witness_reachable", "duractor_tier_problems"].contains(word));
-    // This service has no workflow. The tests of `duractor-admin` check the metric.
-    let words = words.filter(|word| *word != "duractor_workflows_quarantined");
+    // This service has no workflow and no source.
+    let is_absent =
+        |word: &str| ["_workflows_", "_source_"].iter().any(|group| word.contains(group));
+    let words = words.filter(|word| !is_absent(word));
     for metric in words.filter(|word| word.starts_with("duractor_")) {
         prometheus.expect(metric).await;
     }

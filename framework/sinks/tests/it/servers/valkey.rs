@@ -48,7 +48,12 @@ impl ValkeyServer {
 
     pub(super) fn command<T: FromRedisValue>(&self, words: &[&str]) -> T {
         let client = redis::Client::open(format!("redis://:{PASSWORD}@{}", self.address)).unwrap();
-        redis::cmd(words[0]).arg(&words[1..]).query(&mut client.get_connection().unwrap()).unwrap()
+        let query = || redis::cmd(words[0]).arg(&words[1..]).query(&mut client.get_connection()?);
+        // Sentinel closes a replica's connections when it promotes it.
+        match query() {
+            Err(error) if error.is_connection_dropped() => query().unwrap(),
+            reply => reply.unwrap(),
+        }
     }
 
     pub(super) fn signal(&self, signal: &str) {
