@@ -26,6 +26,8 @@ const MAX_SNAPSHOT_BYTES: usize = 1_500;
 /// In addition, the run counts its inputs for their idempotency keys, and begins again after this many.
 const COUNTED_INPUTS: usize = 1_000;
 const BYTES_PER_INPUT: usize = 11;
+/// The run takes its snapshots less often as they grow.
+const INPUTS_PER_EVENT: usize = 8;
 
 /// The cents of each idempotency key. Charges wait while a test holds the lock.
 type Bank = Arc<Mutex<BTreeMap<String, u64>>>;
@@ -128,8 +130,9 @@ impl Customer {
             bytes = bytes.max(snapshot.ok().flatten().map_or(0, |it| it.state.len()));
         }
         let events = info.revision.0 - info.deleted_to.0;
-        assert!(events <= MAX_EVENTS, "{events} events are stored");
         let counted = self.bank.lock().await.len() % COUNTED_INPUTS;
+        let most = MAX_EVENTS + (counted / INPUTS_PER_EVENT) as u64;
+        assert!(events <= most, "{events} events are stored");
         let most = MAX_SNAPSHOT_BYTES + BYTES_PER_INPUT * counted;
         assert!((1..=most).contains(&bytes), "the snapshot has {bytes} bytes");
     }
