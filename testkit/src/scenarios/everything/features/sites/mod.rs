@@ -137,7 +137,18 @@ impl Sites {
             return Ok(());
         }
         let (former, successor) = (site_of(&swarm.primary()), any_standby(&mut rng)?);
-        operator.until(&successor, |it| it.primary == NAMES[former] && it.lag.is_some()).await?;
+        let has_copy = async || {
+            let status = operator.status(&successor).await?;
+            match status.primary == NAMES[former] && status.lag.is_some() {
+                true => Ok(true),
+                false if operator.is_left_behind(swarm, &successor).await => Ok(false),
+                false => Err(format!("{status:?}")),
+            }
+        };
+        // The final check rebuilds a standby that has stopped.
+        if !successor.eventually("a standby's first copy", has_copy).await? {
+            return Ok(());
+        }
         let faults_ms = if is_preset { 1_500 } else { 600 };
         swarm.extend_faults(faults_ms);
         if is_preset {

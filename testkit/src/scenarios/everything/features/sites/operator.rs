@@ -96,7 +96,7 @@ impl Operator {
         self.create(swarm, site, &swarm.primary(), |_| {}, rng).await
     }
 
-    async fn status(&self, world: &World) -> Result<SiteStatus, String> {
+    pub(crate) async fn status(&self, world: &World) -> Result<SiteStatus, String> {
         let status = |site: site::Site| async move { site.status().await };
         self.wan.operate(world, world.next_node(), status).await
     }
@@ -122,7 +122,7 @@ impl Operator {
 
     /// Returns whether a standby has stopped, because its source cannot tell a failover of its
     /// database from a restore.
-    async fn is_left_behind(&self, swarm: &Swarm, world: &World) -> bool {
+    pub(crate) async fn is_left_behind(&self, swarm: &Swarm, world: &World) -> bool {
         let has_stopped = |it: SiteStatus| it.problems.iter().any(|it| it.contains("rolled back"));
         has_unseen_failover(swarm) && self.status(world).await.is_ok_and(has_stopped)
     }
