@@ -384,19 +384,3 @@ pub use self::{
     tenant::{InvalidTenant, Tenant, TenantClient, TenantNode},
     transaction::{ReplyKey, Transaction, TransactionError, TransactionReplies, Veto},
 };
-
-// Former names. A deprecated type alias would break `use TookEffect::*`.
-#[doc(hidden)]
-#[allow(deprecated, reason = "re-exports the aliases")]
-pub use self::{
-    CommitStatus as TookEffect,
-    entity::{
-        context::SideContext,
-        delivery_outcome::Undelivered,
-        effect::Unanswered,
-        erased_effect::SideError,
-        pending_work::{FollowUps, SetReminder},
-    },
-    runtime::{command_counters::LedgerCounts, history::Recorded},
-    services::transaction::{Done, Ticket},
-};

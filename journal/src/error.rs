@@ -17,10 +17,6 @@ pub enum CommitStatus {
     Unknown,
 }
 
-// The former name. A deprecated type alias would break `use Effect::*`.
-#[doc(hidden)]
-pub use CommitStatus as Effect;
-
 /// The location of corrupt data, precise enough to inspect the bytes manually.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Corruption {
@@ -223,13 +219,6 @@ impl JournalError {
             }
             _ => CommitStatus::None,
         }
-    }
-
-    /// The former name of [`commit_status`](Self::commit_status).
-    #[deprecated(note = "renamed to `commit_status`")]
-    #[must_use]
-    pub fn effect(&self) -> CommitStatus {
-        self.commit_status()
     }
 
     /// Creates an error for a failed read of `path`.

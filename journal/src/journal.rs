@@ -84,22 +84,11 @@ pub struct Backpressure {
     pub error: JournalError,
 }
 
-/// The former name of [`Backpressure`].
-#[deprecated(note = "renamed to `Backpressure`")]
-pub type Shortage = Backpressure;
-
 impl Backpressure {
     /// Returns whether the cause is a lack of disk space rather than a full write queue.
     #[must_use]
     pub fn is_disk_full(&self) -> bool {
         !matches!(self.error, JournalError::Busy { .. })
-    }
-
-    /// The former name of [`is_disk_full`](Self::is_disk_full).
-    #[deprecated(note = "renamed to `is_disk_full`")]
-    #[must_use]
-    pub fn is_of_room(&self) -> bool {
-        self.is_disk_full()
     }
 }
 
@@ -110,10 +99,6 @@ pub type AppendDone = Box<dyn FnOnce(Result<Appended, JournalError>) + Send>;
 /// A callback that receives the result of an atomic append: the location of each batch in
 /// submission order, or the reason that none was committed. The rules of [`AppendDone`] apply.
 pub type AtomicAppendCallback = Box<dyn FnOnce(Result<Vec<Appended>, JournalError>) + Send>;
-
-/// The former name of [`AtomicAppendCallback`].
-#[deprecated(note = "renamed to `AtomicAppendCallback`")]
-pub type AllDone = AtomicAppendCallback;
 
 /// A stream of records in non-empty chunks of bounded size. An error ends the stream.
 pub type RecordChunks = BoxStream<'static, Result<Vec<EventRecord>, JournalError>>;

@@ -70,9 +70,6 @@ pub mod transport;
 #[doc(hidden)]
 pub mod wait;
 
-#[doc(hidden)]
-pub use self::{journal as port, raft as group};
-
 pub use changes::{Changes, Hold};
 pub use env::Env;
 pub use error::{CommitStatus, Corruption, JournalError};
@@ -117,11 +114,3 @@ pub mod __private {
         }
     }
 }
-
-// Former names.
-#[doc(hidden)]
-#[allow(deprecated, reason = "re-exports the aliases")]
-pub use self::{
-    error::Effect,
-    journal::{AllDone, Shortage},
-};

@@ -106,10 +106,6 @@ pub enum Priority {
     Bulk,
 }
 
-// The former name. A deprecated type alias would break `use Class::*`.
-#[doc(hidden)]
-pub use Priority as Class;
-
 /// The subsystem that a frame belongs to. Each subsystem of a node listens on its own channel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
@@ -138,28 +134,15 @@ impl Channel {
 
 /// The version of the protocols that two nodes use with each other: the highest that both support.
 ///
-/// A node reads the messages of every released version. It sends a message only to peers whose
-/// version includes it.
+/// A node sends a message only to peers whose version includes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ProtocolVersion(pub u16);
 
 impl ProtocolVersion {
-    /// The protocols of release 0.1.0.
-    pub const V1: Self = Self(1);
-    /// Adds the messages that compare and repair replicas.
-    pub const V2: Self = Self(2);
-    /// Adds the acknowledgement mode of a routed command.
-    pub const V3: Self = Self(3);
-    /// Adds the messages for idle groups and for early elections.
-    pub const V4: Self = Self(4);
-    /// Adds the compact forms of reachability in cluster reports.
-    pub const V5: Self = Self(5);
-    /// Adds the frame that has several routed commands and replies, and compressed records.
-    pub const V6: Self = Self(6);
-    /// Adds ordered commands, the messages that say whether a node listens for them, and those that
-    /// report a node's standing with its witness, ask for a log's end before a term, and ask a leader
-    /// to commit a blank entry.
+    /// The protocols of release 0.1.1.
     pub const V7: Self = Self(7);
+    /// The lowest version that this release supports.
+    pub const OLDEST: Self = Self::V7;
     /// The highest version that this release supports.
     pub const CURRENT: Self = Self::V7;
 }
@@ -264,11 +247,11 @@ pub trait Transport: Send + Sync + 'static {
     /// Both sides report the same version. It is valid by the time that [`Event::Up`] is delivered,
     /// and does not change during the session. A receiver may call this while it handles an event.
     ///
-    /// The default is [`ProtocolVersion::V1`], which every release understands. The result is
+    /// The default is [`ProtocolVersion::OLDEST`], which every peer understands. The result is
     /// unspecified if there is no session.
     fn version(&self, peer: Member) -> ProtocolVersion {
         let _ = peer;
-        ProtocolVersion::V1
+        ProtocolVersion::OLDEST
     }
 
     /// Returns the phi accrual suspicion level of a connected peer: 10^-phi is the probability that

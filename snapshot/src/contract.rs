@@ -440,7 +440,3 @@ pub async fn a_purge_removes_what_is_rejected<S: Subject>() {
     assert_eq!(loaded(&store, &erased, Criteria::ALL).await, None);
     assert_eq!(seqs(&store, &kept).await, [0, 5, 9]);
 }
-
-// Former names.
-#[doc(hidden)]
-pub use self::retention_reports_oldest_remaining as retention_says_the_oldest_left;

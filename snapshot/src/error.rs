@@ -132,13 +132,6 @@ impl SnapshotError {
         }
     }
 
-    /// The former name of [`commit_status`](Self::commit_status).
-    #[deprecated(note = "renamed to `commit_status`")]
-    #[must_use]
-    pub fn effect(&self) -> CommitStatus {
-        self.commit_status()
-    }
-
     /// Creates an error from a failed I/O operation.
     pub fn io(doing: &'static str, path: impl Into<PathBuf>, error: &io::Error) -> Self {
         SnapshotError::Io { doing, path: path.into(), message: error.to_string() }

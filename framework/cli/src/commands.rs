@@ -376,7 +376,7 @@ enum ApiCommand {
     /// Save the cluster's state in a tar file, without secrets, payloads or entity keys
     SupportBundle {
         /// The file to create [default: duractor-support-TIME.tar]
-        #[arg(long, short, value_name = "FILE", alias = "out")]
+        #[arg(long, short, value_name = "FILE")]
         output: Option<PathBuf>,
     },
     /// Show your user name and rights

@@ -58,7 +58,7 @@ pub(crate) fn implement(
     let (schema, own) = (history.schema(), history.own());
     Ok(quote! {
         #[automatically_derived]
-        #[allow(deprecated)]
+        #[allow(warnings)]
         impl ::duractor::Command for #ident {
             type Reply = #reply;
             const NAME: &'static ::duractor::__private::str = #name;

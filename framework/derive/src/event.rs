@@ -119,7 +119,7 @@ fn implement(ident: &Ident, live: &[Live], retired: &[History]) -> TokenStream {
     let decode_retired = retired.iter().flat_map(decode_old);
     quote! {
         #[automatically_derived]
-        #[allow(deprecated)]
+        #[allow(warnings)]
         impl ::duractor::Event for #ident {
             fn schemas() -> &'static [::duractor::Schema] {
                 &[#(#schemas),*]

@@ -2,10 +2,10 @@
 //!
 //! Commands are exempt, because they often derive serde's traits to serve as request bodies too.
 //!
-//! A stable compiler lets a macro emit a warning only through the use of a deprecated item.
+//! A stable compiler lets a macro emit a warning only through a lint, here `unused_must_use`.
 
 use proc_macro2::{TokenStream, TokenTree};
-use quote::{quote, quote_spanned};
+use quote::quote_spanned;
 use syn::{Attribute, Data, DeriveInput, Ident, Meta};
 
 /// Generates a warning for each such attribute.
@@ -54,15 +54,13 @@ fn warn(attrs: &[Attribute], name_key: &str) -> TokenStream {
         };
         let note = format!(
             "`#[serde({key})]` does not affect how Duractor stores this: {remedy}. If the \
-             attribute is meant for another format, add `#[allow(deprecated)]` to the type"
+             attribute is meant for another format, add `#[allow(unused_must_use)]` to the type"
         );
-        let usage = quote_spanned!(key.span()=> ignored_serde_attribute);
-        Some(quote! {
+        Some(quote_spanned! {key.span()=>
             const _: () = {
-                #[deprecated(note = #note)]
-                #[allow(non_upper_case_globals)]
-                const ignored_serde_attribute: () = ();
-                #usage
+                #[must_use = #note]
+                struct IgnoredSerdeAttribute;
+                IgnoredSerdeAttribute {};
             };
         })
     };
@@ -70,7 +68,7 @@ fn warn(attrs: &[Attribute], name_key: &str) -> TokenStream {
 }
 
 fn is_allowed(attrs: &[Attribute]) -> bool {
-    keys(attrs, "allow").any(|lint| lint == "deprecated")
+    keys(attrs, "allow").any(|lint| lint == "unused_must_use")
 }
 
 /// Returns the first identifier of each comma-separated item in the attributes called `name`.
@@ -110,14 +108,14 @@ mod tests {
                     #[serde(rename = "to")]
                     #[event(rename = "to")]
                     destination: String,
-                    #[allow(deprecated)]
+                    #[allow(unused_must_use)]
                     #[serde(skip)]
                     silenced: u8,
                 },
             }
         };
         let code = warnings(&event).to_string();
-        assert_eq!(code.matches("# [deprecated").count(), 4, "{code}");
+        assert_eq!(code.matches("# [must_use").count(), 4, "{code}");
         for remedy in ["#[event(name =", "#[event(rename =", "#[event(since =", "duractor::Json"] {
             assert!(code.contains(remedy), "{remedy}: {code}");
         }

@@ -29,7 +29,7 @@ pub(crate) fn derive(input: &DeriveInput) -> Result<TokenStream> {
         #warnings
 
         #[automatically_derived]
-        #[allow(deprecated)]
+        #[allow(warnings)]
         impl ::duractor::Payload for #ident {
             fn decode(
                 __name: &::duractor::__private::str,

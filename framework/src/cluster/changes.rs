@@ -6,10 +6,7 @@ use serde::Serialize;
 use super::{
     controller::{mirror::SystemStreams, state_store::changes},
     handle::Cluster,
-    model::{
-        error::ClusterError,
-        event::{ClusterEvent, LaterEvent, StateEvent},
-    },
+    model::{error::ClusterError, event::ClusterEvent},
 };
 
 /// One change to the cluster. Returned by [`Cluster::history`].
@@ -59,20 +56,8 @@ impl Cluster {
 }
 
 impl ClusterChange {
-    fn of((seq, at, event): &(Seq, Timestamp, StateEvent)) -> Self {
-        let (what, reason) = match event {
-            StateEvent::Original(event) => (describe(event), reason(event).to_owned()),
-            StateEvent::Later(LaterEvent::SplitStarted { shard, reason }) => {
-                (format!("a split of {shard} was requested"), reason.clone())
-            }
-            StateEvent::Later(LaterEvent::ShardSplit { split }) => {
-                (format!("{} was split", split.parent), String::new())
-            }
-            StateEvent::Later(LaterEvent::ReplicationChanged { factor, reason }) => {
-                (format!("the replication factor was set to {factor}"), reason.clone())
-            }
-        };
-        Self { revision: seq.0, at_ms: at.0, what, reason }
+    fn of((seq, at, event): &(Seq, Timestamp, ClusterEvent)) -> Self {
+        Self { revision: seq.0, at_ms: at.0, what: describe(event), reason: reason(event).into() }
     }
 }
 
@@ -96,7 +81,12 @@ fn reason(event: &ClusterEvent) -> &str {
     | E::PlacementChosen { reason, .. }
     | E::NewestPreferred { reason, .. }
     | E::Bound { reason, .. }
-    | E::LeaderPreferred { reason, .. }) = event;
+    | E::LeaderPreferred { reason, .. }
+    | E::ReplicationChanged { reason, .. }
+    | E::SplitStarted { reason, .. }) = event
+    else {
+        return "";
+    };
     reason
 }
 
@@ -153,5 +143,10 @@ fn describe(event: &ClusterEvent) -> String {
             format!("node {node} is the preferred leader of {shard}")
         }
         E::LeaderPreferred { shard, .. } => format!("{shard} no longer has a preferred leader"),
+        E::ReplicationChanged { factor, .. } => {
+            format!("the replication factor was set to {factor}")
+        }
+        E::SplitStarted { shard, .. } => format!("a split of {shard} was requested"),
+        E::ShardSplit { split } => format!("{} was split", split.parent),
     }
 }

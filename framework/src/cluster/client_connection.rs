@@ -49,10 +49,6 @@ pub struct ClientComponents {
     pub discovery: Vec<Arc<dyn Discovery>>,
 }
 
-/// The former name of [`ClientComponents`].
-#[deprecated(note = "renamed to `ClientComponents`")]
-pub type ClientParts = ClientComponents;
-
 impl ClientComponents {
     /// Creates the components for a client that connects over TCP as configured.
     ///

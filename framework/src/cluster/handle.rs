@@ -315,11 +315,14 @@ impl Cluster {
         let mirror = Arc::new(Mirror::new(mirror));
         let ClusterComponents { config, env, connect, discovery, entities, rules, .. } = parts;
         let rules = rules.unwrap_or_else(|| Rules::of_margin(config.cluster.load_margin_percent));
-        let records = StateStore::new(groups.clone(), mirror.clone(), env.clone())?;
+        let mut records = StateStore::new(groups.clone(), mirror.clone(), env.clone())?;
+        // The state decides which peers are admitted. The first tick reports a failure to read it.
+        let _ = records.refresh().await;
         let known: Vec<_> = identity.peers.iter().map(|(_, address)| address.clone()).collect();
         let (links, stores) = ((connect, gate.clone()), (groups, mirror, storage));
         let shared = ClusterContext::new((config, env), identity, address, links, stores);
         *lock(&shared.copy_check.counters) = counters;
+        shared.set_state(&records.state);
         if !entities {
             shared.hook_registry.no_members();
         }
@@ -403,7 +406,7 @@ impl Cluster {
         if let Some(hooks) = hooks.upgrade() {
             let state = self.shared.state();
             hooks.set_mixed(state.is_mixed());
-            hooks.set_level(state.common_level(self.shared.me, self.shared.level()));
+            hooks.set_level(state.common_level(self.shared.me));
         }
         self.shared.hook_registry.take(hooks);
     }

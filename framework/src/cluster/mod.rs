@@ -59,12 +59,6 @@ pub use self::{
     planner::{placement, plan, safety_checks},
 };
 
-// The former names of four modules.
-#[doc(hidden)]
-pub use planner::{
-    balance_status as overview, dry_run as forecast, reachability as sight, safety_checks as checks,
-};
-
 pub use changes::ClusterChange;
 pub use client_connection::ClientComponents;
 pub(crate) use client_connection::ClientConnection;
@@ -92,10 +86,3 @@ pub use planner::{
 pub use protocol::{groups::Groups, queries::NodeQuery};
 pub use start::ClusterComponents;
 pub use status::ClusterStatus;
-
-// Former names.
-#[doc(hidden)]
-#[allow(deprecated, reason = "re-exports the aliases")]
-pub use self::{
-    client_connection::ClientParts, model::error::Refusal, planner::dry_run::Forecast, start::Parts,
-};

@@ -6,9 +6,7 @@ use std::{
     time::Duration,
 };
 
-use duractor_journal::{
-    Member, NodeId, ShardId, Transport, transport::ProtocolVersion, wait::Boxed,
-};
+use duractor_journal::{Member, NodeId, ShardId, Transport, wait::Boxed};
 use tokio::time::Instant;
 
 use super::{
@@ -185,12 +183,6 @@ impl Cluster {
         }
     }
 
-    /// The former name of [`dry_run`](Self::dry_run).
-    #[deprecated(note = "renamed to `dry_run`")]
-    pub async fn plan_if(&self, what_if: WhatIf) -> Result<RebalancePlan, ClusterError> {
-        self.dry_run(what_if).await
-    }
-
     /// Pauses rebalancing until [`rebalance_resume`](Self::rebalance_resume) is called, even if
     /// nodes restart in the meantime.
     ///
@@ -237,13 +229,11 @@ impl Cluster {
     /// Nothing has been done after these errors:
     ///
     /// - [`RejectReason::InvalidReplication`] if the factor is out of range.
-    /// - [`RejectReason::OlderRelease`] if a member's release cannot change the factor.
     /// - [`RejectReason::WouldBreakQuorum`] if, with a lower factor, the named shards would depend
     ///   on a node that is down or drained.
     ///
     /// After [`ClusterError::TimedOut`], the call may have taken effect. It is safe to repeat.
     pub async fn set_replication(&self, factor: u8, reason: &str) -> Result<(), ClusterError> {
-        self.reject_first_release()?;
         let operation = Operation::Replication { factor };
         self.operate("setting the replication factor", operation, reason).await
     }
@@ -304,13 +294,6 @@ impl Cluster {
         self.operate("setting the placement strategy", Operation::Modulo { on }, reason).await
     }
 
-    /// The former name of [`round_robin_placement`](Self::round_robin_placement).
-    #[deprecated(note = "renamed to `round_robin_placement`")]
-    #[doc(hidden)]
-    pub async fn place_in_turn(&self, on: bool, reason: &str) -> Result<(), ClusterError> {
-        self.round_robin_placement(on, reason).await
-    }
-
     pub(super) async fn operate(
         &self,
         what: &'static str,
@@ -319,14 +302,6 @@ impl Cluster {
     ) -> Result<(), ClusterError> {
         let reason = reason.to_owned();
         self.ask_leader(what, Request::Operate { operation, reason }).await.map(drop)
-    }
-
-    /// Fails if a peer is of the first release. As the cluster leader, it could not decode a newer
-    /// request, and would never respond.
-    pub(super) fn reject_first_release(&self) -> Result<(), RejectReason> {
-        let gate = &self.shared.gate;
-        let older = gate.peers().into_iter().find(|peer| gate.version(*peer) < ProtocolVersion::V2);
-        older.map_or(Ok(()), |peer| Err(RejectReason::OlderRelease { node: peer.node }))
     }
 
     /// Returns the error for an operation that exceeded the operation timeout.

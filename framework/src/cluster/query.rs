@@ -67,9 +67,6 @@ impl Cluster {
             let reply = if to == shared.me {
                 let reply = tokio::time::timeout(timeout, shared.queries.answer(name, &body));
                 reply.await.map_err(|_| unfinished(format!("{to} did not respond in time")))?
-            } else if shared.gate.is_admitted(to) && shared.gate.version(to) < ProtocolVersion::V2 {
-                let reason = format!("{to} runs a release that does not answer queries");
-                return Err(RejectReason::NotNow { reason });
             } else {
                 let request = Request::Query { name: name.to_owned(), body };
                 shared.calls.ask(to, request, timeout).await?

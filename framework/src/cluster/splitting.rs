@@ -27,14 +27,12 @@ impl Cluster {
     /// - [`UnknownShard`](super::RejectReason::UnknownShard) if the shard does not exist.
     /// - [`CannotSplit`](super::RejectReason::CannotSplit) if a limit on the number or size of
     ///   shards is reached.
-    /// - [`OlderRelease`](super::RejectReason::OlderRelease) if a member cannot split shards.
     ///
     /// After [`ClusterError::TimedOut`], the split may continue. Check
     /// [`shard_map`](Self::shard_map) before you repeat the call, which would split the shard again
     /// if it has completed.
     pub async fn split(&self, shard: ShardId, reason: &str) -> Result<ShardId, ClusterError> {
         Boxed::new(async move {
-            self.reject_first_release()?;
             let map = self.shared.groups.shard_map();
             let what = "splitting a shard";
             let before = map.get();

@@ -54,10 +54,6 @@ pub struct ClusterComponents {
     pub rules: Option<Rules>,
 }
 
-/// The former name of [`ClusterComponents`].
-#[deprecated(note = "renamed to `ClusterComponents`")]
-pub type Parts = ClusterComponents;
-
 /// The opened resources of a node.
 pub(super) struct Opened {
     pub(super) identity: Identity,

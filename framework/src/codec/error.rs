@@ -73,11 +73,4 @@ impl CodecError {
     pub fn commit_status(&self) -> CommitStatus {
         CommitStatus::None
     }
-
-    /// The former name of [`commit_status`](Self::commit_status).
-    #[deprecated(note = "renamed to `commit_status`")]
-    #[must_use]
-    pub fn effect(&self) -> CommitStatus {
-        self.commit_status()
-    }
 }

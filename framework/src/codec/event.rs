@@ -273,10 +273,10 @@ use crate::codec::{CodecError, Schema, shape::layout::Layout};
 /// Field types must implement serde's `Serialize` and `Deserialize`; the event itself does not have
 /// to. Serde attributes on the event and its own fields (`skip`, `default`, `with`, `rename`) are
 /// ignored, with a warning: every field is stored, using its type's encoding. If the attributes are
-/// meant for another format, silence the warning with `#[allow(deprecated)]` on the type.
+/// meant for another format, silence the warning with `#[allow(unused_must_use)]` on the type.
 ///
 /// ```compile_fail
-/// #![deny(deprecated)]
+/// #![deny(unused_must_use)]
 /// #[derive(duractor::Event, serde::Serialize)]
 /// struct Moved {
 ///     #[serde(rename = "from")] // Write `#[event(rename = "from")]`.

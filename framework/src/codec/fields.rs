@@ -198,19 +198,6 @@ impl Encoder {
         self.out.output.extend(&encoding.prefix());
     }
 
-    /// Writes a field, and checks only its depth.
-    #[deprecated(note = "use `checked_field`")]
-    pub fn field<T>(&mut self, field: &'static str, value: &T) -> Result<(), CodecError>
-    where
-        T: Serialize + ?Sized,
-    {
-        let written = match is_deeper_than(&value, MAX_DEPTH) {
-            true => Err(TOO_DEEP),
-            false => binary::append(&mut self.out, &value, MAX_DEPTH),
-        };
-        written.map_err(|error| self.failed(field, Failure::Unwritable(binary::describe(&error))))
-    }
-
     pub fn checked_field<T>(&mut self, field: &'static str, value: &T) -> Result<(), CodecError>
     where
         T: Serialize + DeserializeOwned + 'static,
@@ -303,12 +290,6 @@ impl Encoder {
         }
         let reason = "the payload starts with a reserved 18-byte marker".to_owned();
         Err(CodecError::Encode { name: self.name.to_owned(), reason })
-    }
-
-    #[deprecated(note = "use `checked_finish`")]
-    #[must_use]
-    pub fn finish(self) -> Bytes {
-        self.out.output.into_bytes()
     }
 
     pub fn checked_finish(self) -> Result<Bytes, CodecError> {

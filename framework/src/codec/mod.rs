@@ -107,13 +107,6 @@ impl SchemaError {
     pub fn commit_status(&self) -> CommitStatus {
         CommitStatus::None
     }
-
-    /// The former name of [`commit_status`](Self::commit_status).
-    #[deprecated(note = "renamed to `commit_status`")]
-    #[must_use]
-    pub fn effect(&self) -> CommitStatus {
-        self.commit_status()
-    }
 }
 
 /// Validates a set of schemas that are used together, such as all events or all commands of one

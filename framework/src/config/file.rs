@@ -127,10 +127,6 @@ fn is_public(line: &str) -> bool {
 
 /// Returns the message for an unknown key, suggesting a similar key if there is one.
 pub(super) fn unknown_key(name: &str) -> String {
-    if name == "discovery.env" {
-        return "this key was removed; set the seeds in discovery.seeds or DURACTOR_DISCOVERY_SEEDS"
-            .into();
-    }
     if KEYS.iter().any(|key| key.split().0 == name) {
         return format!("this is a section, not a value; write [{name}] above its keys");
     }

@@ -17,7 +17,7 @@ use super::{
     paths::{Candidates, Found, absolute, holds_data, is_in_home},
     sources::{DEFAULT, Given, Sources},
     value::{Raw, convert, unquote},
-    variables::{self, Expander, OBSOLETE_SEEDS},
+    variables::{self, Expander},
 };
 
 pub(super) const NUMBER: &str = "node.number";
@@ -155,11 +155,7 @@ impl Resolved {
         let seeds = self.values.get("discovery.seeds").and_then(Value::as_array);
         let is_alone = seeds.is_none_or(Vec::is_empty) && self.text("discovery.dns").is_empty();
         for unknown in variables::unknown(&sources.variables) {
-            // A node that relies on this variable would not look for its cluster, and could form a
-            // second one.
-            if is_alone && unknown.key == OBSOLETE_SEEDS {
-                self.problems.push(unknown);
-            } else if unknown.key == self.text(KEY_ENV) {
+            if unknown.key == self.text(KEY_ENV) {
                 // It holds the encryption keys.
             } else if unknown.key.to_uppercase().starts_with("DURACTOR_ENCRYPT") {
                 // Ignoring it could leave the data unencrypted.

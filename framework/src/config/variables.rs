@@ -11,8 +11,6 @@ use super::{
 const PREFIX: &str = "DURACTOR_";
 /// The variable that names the configuration file.
 pub(super) const CONFIG: &str = "DURACTOR_CONFIG";
-/// The former name of `DURACTOR_DISCOVERY_SEEDS`.
-pub(super) const OBSOLETE_SEEDS: &str = "DURACTOR_SEEDS";
 /// The variables of Duractor's own tools and tests, without the prefix.
 const TOOLS: [&str; 6] = ["CONFIG", "AT", "TOOLS", "FIXTURE", "MODEL_SEED", "WRITE_GOLDEN"];
 const TOOL_PREFIXES: [&str; 3] = ["CLI_", "TEST_", "SIM_"];

@@ -7,9 +7,7 @@ use serde::{Deserialize, Serialize};
 /// Timeouts and retries for one call. Whatever is not set here comes from the activity's
 /// [`ActivitySettings`](crate::activity::ActivitySettings), whose methods have the same meanings.
 ///
-/// The options are stored with the call, so a later release does not change them. While a member of
-/// the cluster runs a release without them, a command that uses them fails with
-/// [`AskError::Unavailable`](crate::AskError::Unavailable).
+/// The options are stored with the call, so a later release does not change them.
 // This type is stored, so its fields must stay in this order.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[must_use]

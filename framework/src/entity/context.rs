@@ -25,8 +25,6 @@ pub struct Context {
     pub(crate) metadata: Metadata,
     /// The numbers after which those of the effect's deliveries and calls begin.
     pub(crate) numbers: AssignedNumbers,
-    /// The highest cluster level that every member supports.
-    pub(crate) level: u16,
 }
 
 impl Context {
@@ -39,7 +37,6 @@ impl Context {
             origin: None,
             metadata: Metadata::new(),
             numbers: AssignedNumbers::default(),
-            level: u16::MAX,
         }
     }
 
@@ -185,10 +182,6 @@ pub struct SideEffectContext {
     pub(crate) revision: Seq,
     pub(crate) kinds: Weak<Kinds>,
 }
-
-/// The former name of [`SideEffectContext`].
-#[deprecated(note = "renamed to `SideEffectContext`")]
-pub type SideContext = SideEffectContext;
 
 impl SideEffectContext {
     /// Returns the id of the entity whose command produced this side effect.

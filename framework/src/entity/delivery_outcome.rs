@@ -67,10 +67,6 @@ pub enum DeliveryError {
     Unreadable(CodecError),
 }
 
-// The former name. A deprecated type alias would break `use Undelivered::*`.
-#[doc(hidden)]
-pub use DeliveryError as Undelivered;
-
 impl<C: Command> Outcome<C> {
     /// Returns the id of the receiver.
     #[must_use]

@@ -201,10 +201,6 @@ pub struct EffectBuilder<E: EventSourced> {
     entity: PhantomData<fn() -> E>,
 }
 
-/// The former name of [`EffectBuilder`].
-#[deprecated(note = "renamed to `EffectBuilder`")]
-pub type Unanswered<E> = EffectBuilder<E>;
-
 impl<E: EventSourced> EffectBuilder<E> {
     fn new(events: Events) -> Self {
         Self { effect: ErasedEffect { events, ..ErasedEffect::default() }, entity: PhantomData }

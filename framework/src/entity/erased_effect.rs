@@ -33,10 +33,6 @@ use crate::{
 /// An error returned by a side effect. It is only logged.
 pub type BoxError = Box<dyn Error + Send + Sync>;
 
-/// The former name of [`BoxError`].
-#[deprecated(note = "renamed to `BoxError`")]
-pub type SideError = BoxError;
-
 /// The options that a caller set on a command.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Options {

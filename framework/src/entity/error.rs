@@ -12,10 +12,6 @@ use crate::{
     entity::full_outbox::busy_message,
 };
 
-/// The cluster level while a node does not know the members' releases, as just after its start. Every
-/// release has a higher one.
-pub(crate) const UNKNOWN_LEVEL: u16 = 1;
-
 /// The reason why a command received no reply.
 ///
 /// [`AskError::commit_status`] reports whether the command may have taken effect, and
@@ -349,17 +345,6 @@ impl AskError {
         Self::Unavailable { shard, reason: reason.to_string() }
     }
 
-    pub(crate) fn needs_level(level: u16, supported: u16) -> Self {
-        let cause = match supported {
-            UNKNOWN_LEVEL => "this node does not know the members' releases yet".into(),
-            _ => format!(
-                "a member's release supports only level {supported}; upgrade or remove that member"
-            ),
-        };
-        let reason = format!("this operation needs cluster level {level}, but {cause}");
-        Self::Unavailable { shard: ShardId(0), reason }
-    }
-
     pub(crate) fn outcome_unknown(shard: ShardId, reason: impl ToString) -> Self {
         Self::OutcomeUnknown { shard, reason: reason.to_string() }
     }
@@ -401,13 +386,6 @@ impl AskError {
         }
     }
 
-    /// The former name of [`commit_status`](Self::commit_status).
-    #[deprecated(note = "renamed to `commit_status`")]
-    #[must_use]
-    pub fn effect(&self) -> CommitStatus {
-        self.commit_status()
-    }
-
     /// Returns whether the error is transient, so that the same command may succeed a little later
     /// on this or another node.
     ///
@@ -435,13 +413,6 @@ impl AskError {
             Self::Remote { may_pass: is_transient, .. } => *is_transient,
             _ => false,
         }
-    }
-
-    /// The former name of [`is_transient`](Self::is_transient).
-    #[deprecated(note = "renamed to `is_transient`")]
-    #[must_use]
-    pub fn may_pass(&self) -> bool {
-        self.is_transient()
     }
 }
 

@@ -14,8 +14,7 @@ use crate::entity::trace::{TraceContext, Tracer};
 const TRACEPARENT: &str = "traceparent";
 const TRACESTATE: &str = "tracestate";
 const RESERVED_PREFIX: &str = "duractor.";
-/// The key under which a request's digest reaches the entity's owner. No event is stored with it,
-/// and an earlier release drops it.
+/// The key under which a request's digest reaches the entity's owner. No event is stored with it.
 const REQUEST_DIGEST: &str = "duractor.request";
 /// The length of a request's digest, which is hexadecimal.
 pub(crate) const DIGEST_BYTES: usize = 32;

@@ -29,10 +29,6 @@ pub struct PendingWork {
     pub calls: Vec<PendingCall>,
 }
 
-/// The former name of [`PendingWork`].
-#[deprecated(note = "renamed to `PendingWork`")]
-pub type FollowUps = PendingWork;
-
 /// A command that is waiting to be delivered to another entity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -58,10 +54,6 @@ pub struct PendingReminder {
     /// The command's stable name.
     pub command: String,
 }
-
-/// The former name of [`PendingReminder`].
-#[deprecated(note = "renamed to `PendingReminder`")]
-pub type SetReminder = PendingReminder;
 
 /// A call to an [activity](crate::activity) whose result the entity has not handled yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -136,7 +136,7 @@ pub(crate) struct Resolve {
 #[command(reply = Option<Vec<Bytes>>, name = "look")]
 pub(crate) struct Inspect {}
 
-/// Forgets the names and replies of erased participants. Needs cluster level 4.
+/// Forgets the names and replies of erased participants.
 #[derive(Debug, Clone, Command)]
 #[command(reply = (), name = "redact")]
 pub(crate) struct Redact {

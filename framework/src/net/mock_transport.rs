@@ -5,7 +5,7 @@ use std::{ops::Deref, sync::Arc};
 use bytes::Bytes;
 use duractor_journal::{
     Member, Transport,
-    transport::{Channel, Priority, ProtocolVersion, Receiver, SendError},
+    transport::{Channel, Priority, Receiver, SendError},
 };
 
 /// This node.
@@ -27,10 +27,6 @@ pub(crate) trait MockTransport: Send + Sync + 'static {
 
     fn peers(&self) -> Vec<Member> {
         vec![PEER]
-    }
-
-    fn version(&self) -> ProtocolVersion {
-        ProtocolVersion::CURRENT
     }
 }
 
@@ -80,9 +76,5 @@ impl<T: MockTransport> Transport for Wire<T> {
 
     fn peers(&self) -> Vec<Member> {
         self.mock.peers()
-    }
-
-    fn version(&self, _: Member) -> ProtocolVersion {
-        self.mock.version()
     }
 }

@@ -232,12 +232,6 @@ impl NodeBuilder {
         Self { recoveries, ..self }
     }
 
-    /// The former name of [`max_concurrent_recoveries`](Self::max_concurrent_recoveries).
-    #[deprecated(note = "renamed to `max_concurrent_recoveries`")]
-    pub fn recoveries(self, recoveries: usize) -> Self {
-        self.max_concurrent_recoveries(recoveries)
-    }
-
     /// Sets the maximum number of accepted commands on the node that are awaiting a reply. Further
     /// commands are rejected with [`AskError::NodeBusy`](crate::AskError::NodeBusy). Defaults to
     /// 262,144.
@@ -256,12 +250,6 @@ impl NodeBuilder {
     /// [`AskError::NodeBusy`](crate::AskError::NodeBusy).
     pub fn memory_limit(self, bytes: u64) -> Self {
         Self { memory_limit: Some(bytes), ..self }
-    }
-
-    /// The former name of [`max_pending_commands`](Self::max_pending_commands).
-    #[deprecated(note = "renamed to `max_pending_commands`")]
-    pub fn max_open(self, commands: u64) -> Self {
-        self.max_pending_commands(commands)
     }
 
     /// Sets how long [`Node::shutdown`] waits: first for running attempts of activities, then for

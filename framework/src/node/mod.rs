@@ -271,12 +271,6 @@ impl Node {
         self.entity::<Schedules>(name)?.ask(ResetSchedule {}).await
     }
 
-    /// The former name of [`reset_schedule`](Self::reset_schedule).
-    #[deprecated(note = "renamed to `reset_schedule`")]
-    pub async fn schedule_anew(&self, name: &str) -> Result<bool, AskError> {
-        self.reset_schedule(name).await
-    }
-
     /// Returns the counts of command outcomes so far.
     #[must_use]
     pub fn command_stats(&self) -> CommandStats {
@@ -305,13 +299,6 @@ impl Node {
         self.shared.recent.report()
     }
 
-    /// The former name of [`command_stats`](Self::command_stats).
-    #[deprecated(note = "renamed to `command_stats`")]
-    #[must_use]
-    pub fn ledger(&self) -> CommandStats {
-        self.command_stats()
-    }
-
     /// Returns the number of entities of a kind that are in memory.
     ///
     /// # Errors
@@ -319,12 +306,6 @@ impl Node {
     /// Returns [`AskError::NotRegistered`] if the kind is not registered on this node.
     pub fn active_entity_count<E: EventSourced>(&self) -> Result<usize, AskError> {
         Ok(find_kind::<E>(&self.kinds)?.active())
-    }
-
-    /// The former name of [`active_entity_count`](Self::active_entity_count).
-    #[deprecated(note = "renamed to `active_entity_count`")]
-    pub fn active<E: EventSourced>(&self) -> Result<usize, AskError> {
-        self.active_entity_count::<E>()
     }
 
     /// Shuts the node down gracefully. Returns once the shutdown is complete, even if another call

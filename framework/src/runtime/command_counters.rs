@@ -49,10 +49,6 @@ pub struct CommandStats {
     pub dead_lettered: u64,
 }
 
-/// The former name of [`CommandStats`].
-#[deprecated(note = "renamed to `CommandStats`")]
-pub type LedgerCounts = CommandStats;
-
 impl CommandStats {
     /// Returns the number of accepted commands that have not completed. Saturates at zero if
     /// commands completed while the counts were being read.

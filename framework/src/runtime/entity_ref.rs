@@ -80,7 +80,7 @@ impl<E: EventSourced> EntityRef<E> {
     pub(crate) fn admit(&self) -> Result<(), AskError> {
         match self.is_limited {
             true => self.kind.shared.admit_caller(&self.id, 1),
-            false => self.kind.shared.check_tenant(&self.id),
+            false => Ok(()),
         }
     }
 
@@ -160,8 +160,7 @@ impl<E: EventSourced> EntityRef<E> {
     ///
     /// A tell is lost, which is only logged, if the entity rejects it, if a node or link fails
     /// while it is unfinished, or if no owner accepts it for a minute. A node that shuts down waits
-    /// one second for its tells; after that, they no longer follow an entity that moves. An owner
-    /// that runs an older release can reorder tells while a shard moves.
+    /// one second for its tells; after that, they no longer follow an entity that moves.
     ///
     /// Use [`ask`](Self::ask) or [`Effect::deliver`](crate::Effect::deliver) if the command must
     /// not be lost. Use them for multi-megabyte commands too: commands sent with `tell` are
@@ -320,12 +319,6 @@ impl<E: EventSourced> EntityRef<E> {
         remote_inspect::pending_work(&self.kind.shared, &self.id, until).await
     }
 
-    /// The former name of [`pending_work`](Self::pending_work).
-    #[deprecated(note = "renamed to `pending_work`")]
-    pub async fn follow_ups(&self) -> Result<PendingWork, AskError> {
-        self.pending_work().await
-    }
-
     /// Clears the entity's quarantine, so that the next command recovers it again. Returns `false`
     /// if it was not quarantined.
     ///
@@ -338,12 +331,6 @@ impl<E: EventSourced> EntityRef<E> {
     pub async fn clear_quarantine(&self) -> Result<bool, AskError> {
         let until = deadline(self.kind.settings().ask_timeout);
         remote_inspect::release(&self.kind.shared, &self.id, until).await
-    }
-
-    /// The former name of [`clear_quarantine`](Self::clear_quarantine).
-    #[deprecated(note = "renamed to `clear_quarantine`")]
-    pub async fn release(&self) -> Result<bool, AskError> {
-        self.clear_quarantine().await
     }
 
     /// Returns the entity's [`history`](Self::history) from this node's journal, regardless of
@@ -409,12 +396,6 @@ macro_rules! ask_options {
             self
         }
 
-        /// The former name of [`with_generated_request_id`](Self::with_generated_request_id).
-        #[deprecated(note = "renamed to `with_generated_request_id`")]
-        pub fn once(self) -> Self {
-            self.with_generated_request_id()
-        }
-
         /// Sets how long to wait for the reply. Defaults to
         /// [`EntitySettings::ask_timeout`](crate::EntitySettings::ask_timeout) on a node, and to 5
         /// seconds on a client.
@@ -435,10 +416,7 @@ macro_rules! ask_options {
         /// fit in 255 bytes, and a `traceparent` adds about 70 bytes to each event.
         ///
         /// It does not identify the command: a duplicate request gets the original reply, whatever
-        /// its metadata. It is dropped if it passes through a node of a release without metadata,
-        /// and histories from other nodes lack it while such a node is connected. Pending
-        /// work and running workflows can lose it if the entity recovers from a snapshot, but only
-        /// if the entity deletes events or was once deleted, or the cluster is below level 9.
+        /// its metadata.
         /// Timers, reminders and schedules have none, and `tell`, `send`, side effects and
         /// activities pass on only the current span's trace context, if the node has a tracer.
         pub fn metadata(mut self, metadata: Metadata) -> Self {
@@ -466,9 +444,6 @@ macro_rules! ask_options {
         /// - [`Ack::All`] replies once every voter has the events on disk. While one is down, the
         ///   command commits, but the caller receives [`AskError::Timeout`]. No other command
         ///   waits.
-        ///
-        /// An owner that runs an older release treats `Leader` as `Quorum`, and is not sent a
-        /// command with `All`, which then fails with [`AskError::Unavailable`].
         pub fn ack(mut self, ack: Ack) -> Self {
             self.options.ack = ack;
             self

@@ -232,11 +232,4 @@ impl NodeError {
             _ => CommitStatus::None,
         }
     }
-
-    /// The former name of [`commit_status`](Self::commit_status).
-    #[deprecated(note = "renamed to `commit_status`")]
-    #[must_use]
-    pub fn effect(&self) -> CommitStatus {
-        self.commit_status()
-    }
 }

@@ -25,10 +25,6 @@ pub struct RecordedEvent<V> {
     pub event: V,
 }
 
-/// The former name of [`RecordedEvent`].
-#[deprecated(note = "renamed to `RecordedEvent`")]
-pub type Recorded<V> = RecordedEvent<V>;
-
 /// A stream of an entity's committed records, in batches.
 pub(crate) type Records = BoxStream<'static, Result<Vec<EventRecord>, AskError>>;
 

@@ -75,9 +75,6 @@ use crate::{
 /// How long commands wait for this node to claim a shard that it leads.
 pub(crate) const CLAIM_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The cluster level at which every member can read the keys of named tenants.
-pub(crate) const TENANT_LEVEL: u16 = 5;
-
 /// A handle of the running node, whose type this layer cannot name.
 pub(crate) type NodeSlot = Arc<AssertUnwindSafe<SetOnce<Weak<dyn Any + Send + Sync>>>>;
 
@@ -334,8 +331,6 @@ pub(crate) struct NodeContext {
     pub(crate) keyring: Option<Keyring>,
     pub(crate) quarantine_log: QuarantineLog,
     pub(crate) tenant_limiter: TenantLimiter,
-    /// Whether a named tenant has been used on this node.
-    has_tenants: AtomicBool,
     status: Status,
     /// The number of entities in memory plus the tasks that work for them.
     busy: AtomicUsize,
@@ -407,7 +402,6 @@ impl NodeContext {
             keyring,
             quarantine_log: QuarantineLog::default(),
             tenant_limiter: TenantLimiter::default(),
-            has_tenants: AtomicBool::new(false),
             status: Status::default(),
             busy: AtomicUsize::new(0),
             quiet: Notify::new(),
@@ -500,24 +494,18 @@ impl NodeContext {
     /// Checks that every member supports a cluster level.
     pub(crate) fn check_level(&self, level: u16) -> Result<(), AskError> {
         let supported = self.level.load(SeqCst);
-        if supported >= level { Ok(()) } else { Err(AskError::needs_level(level, supported)) }
-    }
-
-    /// Checks that every member supports the entity's tenant.
-    ///
-    /// Once a named tenant is in use, the check stays passed. A joining member has level 1 until its
-    /// own is recorded, and commands must not fail meanwhile.
-    pub(crate) fn check_tenant(&self, entity: &EntityId) -> Result<(), AskError> {
-        if entity.tenant().is_some() && !self.has_tenants.load(SeqCst) {
-            self.check_level(TENANT_LEVEL)?;
-            self.has_tenants.store(true, SeqCst);
+        if supported >= level {
+            return Ok(());
         }
-        Ok(())
+        let reason = format!(
+            "this operation needs cluster level {level}, but a member's release supports only \
+             level {supported}; upgrade or remove that member"
+        );
+        Err(AskError::unavailable(ShardId(0), reason))
     }
 
     /// Admits a caller's commands for an entity, and counts them against its tenant's rate limit.
     pub(crate) fn admit_caller(&self, entity: &EntityId, commands: u32) -> Result<(), AskError> {
-        self.check_tenant(entity)?;
         if !self.tenant_limiter.may_limit(entity.tenant()) || is_reserved(entity.kind()) {
             return Ok(());
         }

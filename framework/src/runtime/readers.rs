@@ -219,7 +219,7 @@ impl Readers {
             true => table.active_here.get(name),
             false => table.controls.as_ref().and_then(|it| it.active.get(name)),
         };
-        // Version 1 needs no record, so that it also runs in a cluster of older releases.
+        // Version 1 needs no record.
         recorded.copied().unwrap_or(u32::from(!oldest.is_local && oldest.version == 1))
     }
 

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use bytes::Bytes;
 use duractor_journal::{
     EntityId, EventRecord, NewEvent, Position, ReplayRange, Request, RequestId, Seq, Term,
-    Timestamp, transport::ProtocolVersion,
+    Timestamp,
 };
 use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
@@ -31,17 +31,11 @@ use crate::{
     support::task::{deadline, spawn},
 };
 
-/// Requests the next batch of the entity's records. The reply is empty if there are no more.
-#[derive(Command)]
-#[command(reply = Vec<HistoryRecord>, name = "duractor.history")]
-struct History {
-    from: u64,
-}
-
-/// Like [`History`], with each record's metadata. Needs protocol version 2.
+/// Requests the next batch of the entity's records, each with its metadata. The reply is empty if
+/// there are no more.
 #[derive(Command)]
 #[command(reply = Vec<(HistoryRecord, BTreeMap<String, String>)>, name = "duractor.history-2")]
-struct HistoryWithMetadata {
+struct History {
     from: u64,
 }
 
@@ -58,18 +52,13 @@ struct HistoryRecord {
     payload: Bytes,
 }
 
-/// Requests the entity's pending work.
-#[derive(Command)]
-#[command(reply = PendingWork, name = "duractor.follow-ups")]
-struct Outstanding {}
-
-/// Like [`Outstanding`], with the calls, which the encoding of [`PendingWork`] omits.
+/// Requests the entity's pending work, and the calls, which the encoding of [`PendingWork`] omits.
 #[derive(Command)]
 #[command(reply = (PendingWork, Vec<PendingCall>), name = "duractor.follow-ups-2")]
-struct OutstandingWithCalls {}
+struct Outstanding {}
 
 /// Requests the source of the [backlog](crate::entity::backlog) to which deliveries to the entity
-/// add. A release that does not know this command rejects it without effect.
+/// add.
 #[derive(Command)]
 #[command(reply = Option<EntityId>, name = "duractor.backlog")]
 pub(super) struct Backlog {}
@@ -100,26 +89,20 @@ pub(crate) fn records(
     stream::try_unfold(from, next).boxed()
 }
 
-/// Fetches one batch of records. They lack metadata while a peer runs a release without it.
+/// Fetches one batch of records.
 async fn batch(
     shared: &Arc<NodeContext>,
     entity: &EntityId,
     Seq(from): Seq,
     until: Instant,
 ) -> Result<Vec<EventRecord>, AskError> {
-    if shared.router.as_ref().is_none_or(|router| router.all_peers_have(ProtocolVersion::V2)) {
-        let restore = |(line, metadata): (HistoryRecord, _)| {
-            let mut record = line.record(entity);
-            record.event.metadata = metadata;
-            record
-        };
-        match dispatch::ask(shared, entity, &HistoryWithMetadata { from }, (true, until)).await {
-            Err(AskError::UnknownCommand { .. }) => {}
-            lines => return Ok(lines?.into_iter().map(restore).collect()),
-        }
-    }
+    let restore = |(line, metadata): (HistoryRecord, _)| {
+        let mut record = line.record(entity);
+        record.event.metadata = metadata;
+        record
+    };
     let lines = dispatch::ask(shared, entity, &History { from }, (true, until)).await?;
-    Ok(lines.into_iter().map(|line| line.record(entity)).collect())
+    Ok(lines.into_iter().map(restore).collect())
 }
 
 /// Fetches an entity's pending work from the node that runs it.
@@ -128,14 +111,9 @@ pub(crate) async fn pending_work(
     entity: &EntityId,
     until: Instant,
 ) -> Result<PendingWork, AskError> {
-    let work = match dispatch::ask(shared, entity, &OutstandingWithCalls {}, (true, until)).await {
-        // The owner runs a release without activities.
-        Err(AskError::UnknownCommand { .. }) => {
-            dispatch::ask(shared, entity, &Outstanding {}, (true, until)).await
-        }
-        reply => reply.map(|(work, calls)| PendingWork { calls, ..work }),
-    };
-    work.map_err(|error| error.into_read(shared.map.of(entity)))
+    let reply = dispatch::ask(shared, entity, &Outstanding {}, (true, until)).await;
+    let (work, calls) = reply.map_err(|error| error.into_read(shared.map.of(entity)))?;
+    Ok(PendingWork { calls, ..work })
 }
 
 /// Clears an entity's quarantine on the node that runs it. Returns `false` if it was not
@@ -152,7 +130,6 @@ pub(crate) async fn release(
 /// Returns whether `command` names one of the inspection commands.
 pub(crate) fn is_known(command: &str) -> bool {
     [History::NAME, Outstanding::NAME, Backlog::NAME, Release::NAME].contains(&command)
-        || [HistoryWithMetadata::NAME, OutstandingWithCalls::NAME].contains(&command)
 }
 
 /// Handles an inspection command for an entity that this node runs.
@@ -177,32 +154,23 @@ async fn execute(
     let shard = shared.map.of(&entity);
     shared.check_accepts(shard)?;
     let reply = match command {
-        // Both commands have the same fields.
-        History::NAME | HistoryWithMetadata::NAME => {
+        History::NAME => {
             let request = History::decode(version, payload).map_err(AskError::Codec)?;
             shared.confirm(shard).await?;
             let mut pieces = shared.journal.replay(&entity, ReplayRange::from(Seq(request.from)));
             let piece = pieces.next().await.transpose().map_err(AskError::Journal)?;
             let records = piece.unwrap_or_default().into_iter();
-            if command == History::NAME {
-                encode_reply::<History>(&records.map(HistoryRecord::of).collect())
-            } else {
-                let split = |mut record: EventRecord| {
-                    let metadata = std::mem::take(&mut record.event.metadata);
-                    (HistoryRecord::of(record), metadata)
-                };
-                encode_reply::<HistoryWithMetadata>(&records.map(split).collect())
-            }
+            let split = |mut record: EventRecord| {
+                let metadata = std::mem::take(&mut record.event.metadata);
+                (HistoryRecord::of(record), metadata)
+            };
+            encode_reply::<History>(&records.map(split).collect())
         }
         Outstanding::NAME => {
             Outstanding::decode(version, payload).map_err(AskError::Codec)?;
-            encode_reply::<Outstanding>(&kind.follow_ups(entity).await?)
-        }
-        OutstandingWithCalls::NAME => {
-            OutstandingWithCalls::decode(version, payload).map_err(AskError::Codec)?;
             let mut work = kind.follow_ups(entity).await?;
             let calls = std::mem::take(&mut work.calls);
-            encode_reply::<OutstandingWithCalls>(&(work, calls))
+            encode_reply::<Outstanding>(&(work, calls))
         }
         Backlog::NAME => {
             Backlog::decode(version, payload).map_err(AskError::Codec)?;
@@ -281,7 +249,7 @@ mod tests {
         let bytes = b"\x13duractor.follow-ups\x01\x01\x07\x05order\x011\x01C\xac\x02\x00\x00\x01\x01n\xac\x02\x01C";
         assert_eq!(&follow_ups[..], bytes);
         let call = PendingCall { number: 7, activity: "A".into(), since, failures: 2 };
-        let calls = encode_reply::<OutstandingWithCalls>(&(PendingWork::default(), vec![call]));
+        let calls = encode_reply::<Outstanding>(&(PendingWork::default(), vec![call]));
         let bytes = b"\x15duractor.follow-ups-2\x01\x00\x00\x00\x00\x01\x07\x01A\xac\x02\x02";
         assert_eq!(&calls.expect("encodes")[..], bytes);
         golden_command(&[(&Backlog {}, 1, "duractor.backlog:")]);

@@ -42,15 +42,6 @@ pub(crate) type Starting<'a> = BoxFuture<'a, Result<(), NodeError>>;
 /// need belongs in the service's [state](Declarations::state), because they reach only the
 /// context.
 pub(crate) trait Service: Any + Send + Sync {
-    /// Returns the cluster level from which every member can read what the service writes. See
-    /// [`NodeContext::check_supported`].
-    fn level() -> u16
-    where
-        Self: Sized,
-    {
-        1
-    }
-
     /// Takes its settings from a standalone node's configuration, if the application passes one.
     fn configure(&mut self, _: &Config) {}
 
@@ -116,13 +107,6 @@ impl Services {
     pub(crate) fn get_mut<S: Service>(&mut self) -> &mut S {
         let found = self.0.iter_mut().find_map(|it| (&mut **it as &mut dyn Any).downcast_mut());
         found.expect("every service is in the list")
-    }
-}
-
-impl NodeContext {
-    /// Checks that every member supports a service's [level](Service::level).
-    pub(crate) fn check_supported<S: Service>(&self) -> Result<(), AskError> {
-        self.check_level(S::level())
     }
 }
 

@@ -64,7 +64,7 @@ impl NodeQuery for Stays {
 async fn others_go_on(cluster: &Cluster) -> bool {
     let stays = async |member| {
         let reply = cluster.query(member, &Stays {}, ASK_TIMEOUT).await;
-        // An earlier release refuses the question.
+        // A member that is still starting refuses the question.
         let stays =
             matches!(reply, Ok(true) | Err(ClusterError::Refused(RejectReason::NotNow { .. })));
         stays.then_some(member)

@@ -33,11 +33,6 @@ struct Reclaimed(AtomicU64);
 pub(super) struct MovedShardService;
 
 impl Service for MovedShardService {
-    /// From this level on, every member's release can open a log with a dropped shard.
-    fn level() -> u16 {
-        4
-    }
-
     fn declare(&self, node: &mut Declarations) {
         node.state(Reclaimed::default());
         node.metrics.push(|out, shared| {
@@ -66,9 +61,7 @@ fn start(shared: Arc<NodeContext>, cluster: &Cluster) -> AbortOnDrop {
             // The node needs either shard 0 or its mirror to start.
             let first = u16::from(!shared.mirror.is_saved());
             for shard in (first..groups.shards()).map(ShardId) {
-                if shared.check_open().is_err()
-                    || shared.check_supported::<MovedShardService>().is_err()
-                {
+                if shared.check_open().is_err() {
                     break;
                 }
                 match groups.reclaim(shard, Box::pin(remove_snapshots(shared.clone(), shard))).await

@@ -60,19 +60,6 @@ fn all_errors_are_reported_together() {
     assert_mentions(&message, &lines);
 }
 
-/// A node must not look for a cluster while ignoring seeds that are set in a legacy way.
-#[test]
-fn legacy_seed_settings_are_rejected() {
-    let message = load_error(
-        Loader::new()
-            .text("a.toml", "discovery.env = \"SEEDS\"")
-            .variables([("DURACTOR_SEEDS", "n1:7400")]),
-    );
-    let unknown = "DURACTOR_SEEDS (the environment): this variable does not match any key";
-    let advice = "set the seeds in discovery.seeds or DURACTOR_DISCOVERY_SEEDS";
-    assert_mentions(&message, &[unknown, advice]);
-}
-
 #[test]
 fn inconsistent_values_are_rejected() {
     let file = "[timing]\nheartbeat_ms = 100\nelection_min_ms = 200\nelection_max_ms = 200\n\

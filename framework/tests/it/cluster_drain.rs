@@ -556,8 +556,10 @@ async fn node_properties_and_their_changes_are_recorded() {
     let is_spread = place.world.groups().iter().all(|group| zones(group) == 2);
     assert!(is_spread, "every shard has replicas in both zones");
     let known = clusters[0].state().members[&Member::new(3, 1)].clone();
-    // The mock groups cannot split shards, which level 6 requires.
-    assert_eq!((known.properties.zone.as_str(), known.level), ("b", 5));
+    assert_eq!(
+        (known.properties.zone.as_str(), known.level),
+        ("b", duractor::cluster::event::LEVEL)
+    );
     // Restart the node with a newer version, and prefer the newest version for leadership.
     clusters[2].shutdown().await;
     clusters[2] = Cluster::start_with(described(3, "b", "1.1.0")).await.unwrap();

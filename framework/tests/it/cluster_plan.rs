@@ -667,21 +667,6 @@ fn member_receiving_replica_is_not_removed() {
     assert!(removed(&model));
 }
 
-/// An event must not be recorded while any member runs a release that does not know it, because
-/// that member could no longer read the cluster state.
-#[test]
-fn events_unknown_to_a_member_are_not_recorded() {
-    let mut model = settled(4);
-    model.set_up(member(4), false);
-    model.view.down.insert(member(4), 1_000);
-    assert!(marks_absent(&model));
-    // Node 3 was started with an older release.
-    model.view.about.get_mut(&member(3)).expect("node 3 is up").level = 1;
-    assert!(!marks_absent(&model));
-    let steps = model.plan();
-    assert!(steps.iter().all(|step| !matches!(step, Step::Record(_))), "{steps:?}");
-}
-
 /// Cause: a leader that had to leave its group transferred leadership to a drained node, the only
 /// remaining voter, which transferred it back. Consequence: leadership bounced between them, and
 /// the other nodes never became voters. Fix: the leader waits for those nodes, unless all remaining

@@ -91,7 +91,7 @@ async fn sent_to_an_older_node(older: &str, newer: &str) -> (i64, u64) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn replication_factor_is_fixed_while_a_member_has_an_older_release() {
+async fn member_that_last_ran_an_older_release_blocks_nothing_and_can_return() {
     let (place, mut clusters) = new_cluster(1, 3).await;
     clusters[2].shutdown().await;
     // Let the node's last report expire, and record that it last ran a release of level 2.
@@ -105,42 +105,13 @@ async fn replication_factor_is_fixed_while_a_member_has_an_older_release() {
     let batch = batch(&state_entity(1).unwrap(), Term(0), Seq(leader.state().revision), event);
     leader.journal().append(batch).await.unwrap();
 
-    let result = clusters[0].set_replication(5, "a test").await;
-    assert_err!(result, ClusterError::Refused(RejectReason::OlderRelease { node: NodeId(3) }));
-    assert_eq!(clusters[0].state().level, 2);
+    place.until("the record", || clusters[0].state().members[&member].level == level).await;
+    clusters[0].set_replication(2, "a test").await.unwrap();
 
     clusters[2] = place.start(3).await.unwrap();
     place.until("the upgrade", || clusters[0].state().members[&member].level > level).await;
-    clusters[0].set_replication(5, "a test").await.unwrap();
-    place.until("the new factor", || clusters[2].state().replication == 5).await;
+    place.until("the new factor", || clusters[2].state().replication == 2).await;
     stop_all(clusters).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn watch_does_not_start_below_its_level() {
-    // The mock groups keep a member at level 5.
-    let (place, clusters) = new_cluster(1, 1).await;
-    let node = place.entities(&clusters[0]).register(Counter).start().await.unwrap();
-    let started = node.entity::<Counter>("a").unwrap().watch().started().await;
-    assert_err_contains(started, "needs cluster level 7");
-    node.shutdown().await;
-    stop_all(clusters).await;
-}
-
-/// Cause: a member counted as level 1 until the leader had recorded its description, even on its
-/// own node. Consequence: in a new cluster, the first deletions and commands of tenants were told
-/// to upgrade a member. Fix: a node knows its own level, and others are described before they join.
-#[tokio::test(start_paused = true)]
-async fn new_cluster_has_its_level_from_the_start() {
-    for size in 1..=3 {
-        let place = Place::new(1);
-        let clusters = place.cluster(size).await;
-        let node = place.entities(&clusters[clusters.len() - 1]).start().await.unwrap();
-        // The mock groups keep a member at level 5.
-        node.check_level(5).unwrap();
-        finish(node).await;
-        stop_all(clusters).await;
-    }
 }
 
 mod slow {

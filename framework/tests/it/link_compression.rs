@@ -16,8 +16,6 @@ use crate::{
 /// What the proxy does to one direction of a connection.
 #[derive(Clone)]
 struct Changes {
-    /// The highest protocol version that the sender appears to have.
-    version: u8,
     /// What the acceptor receives on the Data lane after the handshake.
     inserted: Vec<u8>,
 }
@@ -32,7 +30,6 @@ async fn forward(
     for _ in 0..2 {
         let mut message = vec![0; 15];
         from.read_exact(&mut message).await?;
-        message[11] = how.version;
         message.resize(15 + usize::from(message[13]), 0);
         from.read_exact(&mut message[15..]).await?;
         // A lane's hello ends with its purpose, the session's token and a flag.
@@ -87,7 +84,7 @@ fn frames(events: &[LinkEvent]) -> impl Iterator<Item = &Bytes> {
 
 /// Sends frames of many sizes from a node to a peer, and checks that they arrive unchanged and in
 /// order. Returns the bytes on the link as a percentage of theirs.
-async fn percent_sent(compress: bool, number: u32, version: u8) -> u64 {
+async fn percent_sent(compress: bool, number: u32) -> u64 {
     let home = tempfile::tempdir().unwrap();
     let settings = Loader::new()
         .set("cluster.name", CLUSTER)
@@ -99,7 +96,7 @@ async fn percent_sent(compress: bool, number: u32, version: u8) -> u64 {
         .set("timing.peer_timeout_ms", "120000");
     let config = node_config(settings, 1, home.path());
     let cluster = Cluster::bootstrap(config, Env::production()).await.unwrap();
-    let how = Changes { version, inserted: Vec::new() };
+    let how = Changes { inserted: Vec::new() };
     let (address, _proxy) = proxy(cluster.address().to_owned(), how).await;
     let (links, recorder) = peer(number).await;
     links.reach(&address);
@@ -138,21 +135,20 @@ async fn percent_sent(compress: bool, number: u32, version: u8) -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_and_clients_receive_fewer_bytes_and_the_same_frames() {
     for number in [2, FIRST_CLIENT] {
-        let percent = percent_sent(true, number, 6).await;
+        let percent = percent_sent(true, number).await;
         assert!((25..30).contains(&percent), "{percent}%");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_is_compressed_without_the_setting_or_for_an_earlier_release() {
-    assert_eq!(percent_sent(false, 2, 6).await, 100);
-    assert_eq!(percent_sent(true, 2, 5).await, 100);
+async fn nothing_is_compressed_without_the_setting() {
+    assert_eq!(percent_sent(false, 2).await, 100);
 }
 
 /// Returns the first frame that a node receives from these bytes, or `None` if it ends the link.
 async fn receive(inserted: Vec<u8>) -> Option<Bytes> {
     let (node, recorder) = peer(1).await;
-    let how = Changes { version: 6, inserted };
+    let how = Changes { inserted };
     let (address, _proxy) = proxy(node.address().to_string(), how).await;
     let (sender, _) = peer(2).await;
     sender.reach(&address);

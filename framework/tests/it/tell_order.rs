@@ -295,67 +295,6 @@ async fn tell_waits_for_a_slow_recovery() {
     finish(node).await;
 }
 
-/// The links of a node whose peers run the previous release.
-pub(crate) struct ToOlder(pub(crate) Arc<dyn Transport>);
-
-impl Transport for ToOlder {
-    fn version(&self, _: Member) -> ProtocolVersion {
-        ProtocolVersion::V6
-    }
-
-    fn send(
-        &self,
-        to: Member,
-        on: Channel,
-        class: Priority,
-        frame: Bytes,
-    ) -> Result<(), SendError> {
-        assert!(on != Channel::Entities || frame[1] <= 9, "unknown frame kind {}", frame[1]);
-        self.0.send(to, on, class, frame)
-    }
-
-    fn me(&self) -> Member {
-        self.0.me()
-    }
-
-    fn max_frame_bytes(&self) -> usize {
-        self.0.max_frame_bytes()
-    }
-
-    fn listen(&self, channel: Channel, receiver: Arc<dyn Receiver>) {
-        self.0.listen(channel, receiver);
-    }
-
-    fn reach(&self, address: &str) {
-        self.0.reach(address);
-    }
-
-    fn forget(&self, address: &str) {
-        self.0.forget(address);
-    }
-
-    fn peers(&self) -> Vec<Member> {
-        self.0.peers()
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn tells_reach_owners_of_an_older_release() {
-    let mut all = led().await;
-    let view = View::new(&all.group, 4);
-    let links = Arc::new(ToOlder(all.wires.end(view.me)));
-    let builder = view.builder().replicas(links, |_| [].into());
-    all.nodes.push(builder.register(Log(EntitySettings::default())).start().await.unwrap());
-    all.views.push(view);
-    let one = log(&all.nodes[3], "a");
-    one.tell(AppendAfterZero(1)).unwrap();
-    sleep(secs(6)).await;
-    all.elect(1).await;
-    one.tell(Append(0)).unwrap();
-    assert_eq!(one.ask(Read).await.unwrap(), [0, 1]);
-    all.finish().await;
-}
-
 /// Uses real journal groups, links and a client.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn planned_handoffs_a_split_and_a_shutdown_lose_no_tell() {

@@ -89,7 +89,8 @@ pub(crate) fn new_cluster(settings: &BackendSettings, env: &Env) -> Cluster {
     Cluster { id: env.entropy.next_u64(), name, shards: settings.shards, restore: None }
 }
 
-/// Returns the cluster that owns the schema, and creates `new` if there is none.
+/// Returns the cluster that owns the schema, and creates `new` if there is none. Raises the
+/// schema to the newest version.
 pub(crate) async fn identify(
     database: &dyn Database,
     settings: &BackendSettings,
@@ -106,6 +107,7 @@ pub(crate) async fn identify(
             cluster.name
         )));
     }
+    database.upgrade().await?;
     if cluster.shards != settings.shards {
         tracing::warn!(
             configured = settings.shards,

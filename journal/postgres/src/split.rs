@@ -88,7 +88,6 @@ pub(crate) async fn prepare(
     let pinned: Vec<_> = pinned.into_iter().chain([register_of(parent, &before)]).collect();
     let hashes = pinned.iter().map(EntityId::hash64).collect();
     let map = before.split(parent, pinned).map_err(|error| rejected(error.to_string()))?;
-    session.database.upgrade().await.map_err(|failure| rejected(failure.to_string()))?;
     prepare_split(journal, (parent, &map), (epoch, session.env.clock.now())).await?;
     let shard = ShardId(before.count());
     let registered = journal.head(&register_of(shard, &map)).await?.last_seq;

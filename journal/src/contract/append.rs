@@ -324,11 +324,3 @@ pub async fn concurrent_appenders_on_one_entity<P: Provider>(provider: &P) {
         }
     }
 }
-
-// Former names.
-#[doc(hidden)]
-pub use self::{
-    rejected_batch_fails_later_batches as a_refused_batch_takes_those_after_it_along,
-    unknown_shard_is_rejected as an_unknown_shard_is_refused,
-    wrong_expected_seq_is_rejected as a_wrong_expected_seq_is_refused,
-};

@@ -103,10 +103,3 @@ pub async fn malformed_batches_are_rejected<P: Provider>(provider: &P) {
     }
     assert_round_trips(&kit, &id, vec![event(&longest, &longest, &longest, &longest)]).await;
 }
-
-// Former names.
-#[doc(hidden)]
-pub use self::{
-    malformed_batches_are_rejected as malformed_batches_are_refused,
-    oversized_batch_is_rejected as a_batch_of_too_many_bytes_is_refused,
-};

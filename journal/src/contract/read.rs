@@ -369,13 +369,6 @@ pub async fn maintenance_changes_nothing<P: Provider>(provider: &P) {
     kit.assert_drained(&mut tail, ShardId(0), "maintained").await;
 }
 
-// Former names.
-#[doc(hidden)]
-pub use self::{
-    deletions_are_listed_per_shard as deletions_are_told_of_a_shard,
-    entities_are_listed_in_order as entities_are_told_in_order,
-};
-
 /// `head_from` and `entities_with_last_event` give the same answers as `head` and `replay`.
 pub async fn shortcuts_agree_with_head_and_replay<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;

@@ -129,11 +129,8 @@ impl FileScrub {
                 return false;
             }
             tracing::error!(%error, "the log is damaged: the scrub is rewriting its META file");
-            let rewritten = match shared.is_format_raised() {
-                true => shared.raise_format(),
-                false => Meta::create(disk, shared.dir(), shared.meta()).map(drop),
-            };
-            if let Err(error) = rewritten {
+            let meta = Meta { log_id: shared.log_id, shards: shared.config.shards };
+            if let Err(error) = Meta::create(disk, shared.dir(), meta) {
                 tracing::error!(%error, "failed to rewrite the log's META file");
             }
             true

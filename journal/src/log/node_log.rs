@@ -102,6 +102,7 @@ impl NodeLog {
         opened.groups = rebuild_indexes(&env, &opened.files.now(), groups).await?;
         let (job_config, job_env) = (config.clone(), env.clone());
         let job = move || {
+            opened.meta.upgrade(&*job_env.disk, &job_config.dir)?;
             let active = opened.take_active(&job_config, &job_env)?;
             Ok::<_, JournalError>((opened, active))
         };
@@ -119,9 +120,6 @@ impl NodeLog {
         let preallocated = PreallocatedSegments::new(next_segment, spare);
         let files = (files.into(), claims);
         let shared = Arc::new(LogContext::new(config, env, meta.log_id, files, groups));
-        let (context, held) = (shared.clone(), lock.clone());
-        let job = move || context.load_format().map(|()| drop(held));
-        shared.env.offload(job).await.ok_or_else(open_cancelled)??;
         let (queue, tasks) = mpsc::unbounded_channel();
         let (requests, wanted) = mpsc::unbounded_channel();
         let (log_requests, log_request_rx) = mpsc::unbounded_channel();

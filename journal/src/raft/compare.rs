@@ -52,8 +52,6 @@ pub(crate) enum Incomplete {
     Local(#[from] JournalError),
     #[error("{0}: {1}")]
     Peer(Member, String),
-    #[error("{0} runs a release that cannot compare replicas")]
-    Release(Member),
 }
 
 /// The digests of one range.

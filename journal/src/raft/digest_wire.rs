@@ -1,4 +1,4 @@
-//! The messages with which replicas compare their contents. They need protocol version 2.
+//! The messages with which replicas compare their contents.
 //!
 //! ```text
 //! call     = 40 index cursor

@@ -18,10 +18,7 @@ use super::{
     types::{Group, RaftVote, decode_vote},
     wire::{Call, Response},
 };
-use crate::{
-    log::format::entry::LogId,
-    transport::{Member, ProtocolVersion},
-};
+use crate::{log::format::entry::LogId, transport::Member};
 
 /// The interval between attempts to store a refusal, as on a full disk.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -105,7 +102,7 @@ pub(super) async fn refuses(
             return replica.vote_despite_lease(next).await.map(|_| true).or(Err(Fatal::Stopped));
         }
     }
-    if conflict == Conflict::TermGap && replica.peers.version(leader) >= ProtocolVersion::V7 {
+    if conflict == Conflict::TermGap {
         let call = Call::LogEndBefore(own.last.map_or(0, |it| it.leader_id.term) + MIN_TERM_GAP);
         match replica.peers.call(leader, shard, &call, call_timeout(replica)).await {
             // This replica would have voted for that log, so it has all committed entries.

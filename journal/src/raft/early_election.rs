@@ -39,11 +39,10 @@ pub(crate) fn vote_for(replica: &Replica, leader: Member) -> Option<RaftVote> {
     follows.then_some(metrics.vote)
 }
 
-/// Returns whether early elections are enabled, and the leader of this vote limits its reads to the
-/// short promise.
+/// Returns whether early elections are enabled, and this node has met the leader of this vote.
 fn allows_early_election(replica: &Replica, vote: &RaftVote) -> bool {
     replica.peers.early_elections.load(std::sync::atomic::Ordering::Relaxed)
-        && replica.peers.knows_beats(Member::from_u64(vote.leader_id.voted_for))
+        && replica.peers.has_met(Member::from_u64(vote.leader_id.voted_for))
 }
 
 /// Orders candidates by their logs, and otherwise differently in each shard, which spreads the
@@ -75,11 +74,7 @@ pub(crate) async fn attempt(replica: Arc<Replica>, vote: RaftVote) {
     let is_other = |id: &&u64| ![me.to_u64(), vote.leader_id.voted_for].contains(id);
     let others = voters.iter().filter(is_other).map(|id| Member::from_u64(*id));
     let polled: Vec<_> = others.filter(|voter| replica.peers.is_up(*voter)).collect();
-    if end.vote != vote
-        || !voters.contains(&me.to_u64())
-        || polled.len() < voters.len() / 2
-        || !polled.iter().all(|voter| replica.peers.knows_beats(*voter))
-    {
+    if end.vote != vote || !voters.contains(&me.to_u64()) || polled.len() < voters.len() / 2 {
         return;
     }
     let poll = Call::EarlyElection(VoteRequest::new(RaftVote::new(term, me.to_u64()), end.last));

@@ -82,7 +82,7 @@ fn inspect(peers: &Peers, registry: &ReplicaRegistry) -> BTreeMap<Member, Offere
             replicas.push(replica.clone());
         });
     }
-    offered.retain(|peer, _| peers.is_up(*peer) && peers.knows_beats(*peer));
+    offered.retain(|peer, _| peers.is_up(*peer));
     offered
 }
 

@@ -143,8 +143,7 @@ impl RaftNetworkV2<Group> for Link {
         let is_early_election = request.leadership_transfer_from.is_some()
             && self.network.promise.is_early_election(request.vote.leader_id.term);
         let call = match is_early_election {
-            true if self.network.peers.knows_beats(self.to) => Call::EarlyElection(request.clone()),
-            true => return Err(unreachable("the voter does not support early elections")),
+            true => Call::EarlyElection(request.clone()),
             false => Call::Vote(request.clone()),
         };
         tokio::select! {

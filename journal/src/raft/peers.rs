@@ -20,9 +20,7 @@ use super::{
 };
 use crate::{
     id::{MAX_SHARDS, ShardId},
-    transport::{
-        Channel, Event, Member, Priority, ProtocolVersion, Receiver, SendError, Transport,
-    },
+    transport::{Channel, Event, Member, Priority, Receiver, SendError, Transport},
 };
 
 /// An incoming request for a replica, or an unsolicited response.
@@ -82,8 +80,8 @@ struct State {
     inboxes: BTreeMap<ShardId, Inbox>,
     /// Buffered requests for replicas that are being started because of them.
     buffered: BTreeMap<ShardId, Vec<Inbound>>,
-    /// For each peer, the version of its latest session and whether that is still up.
-    sessions: BTreeMap<Member, (ProtocolVersion, bool)>,
+    /// Whether the latest session with each peer is still up.
+    sessions: BTreeMap<Member, bool>,
     events: Option<mpsc::UnboundedSender<PeerEvent>>,
 }
 
@@ -136,11 +134,6 @@ impl Peers {
         self.transport.peers()
     }
 
-    /// Returns the protocol version of the session with a peer.
-    pub(crate) fn version(&self, peer: Member) -> ProtocolVersion {
-        self.transport.version(peer)
-    }
-
     /// Subscribes to the events that concern all groups.
     pub(crate) fn events(&self) -> mpsc::UnboundedReceiver<PeerEvent> {
         let (sender, events) = mpsc::unbounded_channel();
@@ -153,16 +146,12 @@ impl Peers {
         !lock(&self.state).sessions.is_empty()
     }
 
-    pub(crate) fn is_up(&self, peer: Member) -> bool {
-        lock(&self.state).sessions.get(&peer).is_some_and(|(_, is_up)| *is_up)
+    pub(crate) fn has_met(&self, peer: Member) -> bool {
+        lock(&self.state).sessions.contains_key(&peer)
     }
 
-    /// Returns whether a peer supported beats and early elections in its latest session.
-    pub(crate) fn knows_beats(&self, peer: Member) -> bool {
-        lock(&self.state)
-            .sessions
-            .get(&peer)
-            .is_some_and(|(version, _)| *version >= ProtocolVersion::V4)
+    pub(crate) fn is_up(&self, peer: Member) -> bool {
+        lock(&self.state).sessions.get(&peer).is_some_and(|is_up| *is_up)
     }
 
     /// Forgets a stopped replica, so that a membership query does not start it again.
@@ -208,7 +197,7 @@ impl Peers {
         let _ = self.send(request.from, class, frame);
     }
 
-    /// Sends a response before the request has arrived. Nodes that run earlier releases ignore it.
+    /// Sends a response before the request has arrived.
     pub(crate) fn reply_unsolicited(&self, to: Member, shard: ShardId, reply: &Response) {
         let header = Header { kind: Kind::Response, shard, id: UNSOLICITED_ID };
         // If it is lost, the peer sends its request as usual.
@@ -329,18 +318,17 @@ impl Peers {
     }
 
     fn met(&self, peer: Member) {
-        let version = self.transport.version(peer);
         let mut state = lock(&self.state);
         // Clients come and go. A group has replaced a lost leader long before this limit is reached.
         if state.sessions.len() >= MAX_SESSIONS {
-            state.sessions.retain(|_, (_, is_up)| *is_up);
+            state.sessions.retain(|_, is_up| *is_up);
         }
-        state.sessions.insert(peer, (version, true));
+        state.sessions.insert(peer, true);
     }
 
     fn lost(&self, peer: Member) {
         let mut state = lock(&self.state);
-        state.sessions.entry(peer).and_modify(|(_, is_up)| *is_up = false);
+        state.sessions.entry(peer).and_modify(|is_up| *is_up = false);
         state.publish(PeerEvent::Down(peer));
         for (_, (_, waiting)) in state.calls.extract_if(.., |_, (to, _)| *to == peer) {
             let _ = waiting.send(Err(CallError::Lost(peer)));

@@ -150,17 +150,8 @@ pub(super) fn call_timeout(replica: &Replica) -> Duration {
 }
 
 async fn ask(replica: &Replica, to: Member) -> Option<LogEnd> {
-    let call = if replica.peers.version(to) >= ProtocolVersion::V2 {
-        Call::LogEnd
-    } else {
-        // A pre-vote changes nothing, and its response has everything but the membership.
-        Call::PreVote(VoteRequest::new(RaftVote::new(0, replica.me().to_u64()), None))
-    };
-    match replica.peers.call(to, replica.shard, &call, call_timeout(replica)).await.ok()? {
+    match replica.peers.call(to, replica.shard, &Call::LogEnd, call_timeout(replica)).await.ok()? {
         Response::LogEnd(end) => Some(end),
-        Response::Vote(VoteResponse { vote, last_log_id, .. }) => {
-            Some(LogEnd { vote, last: last_log_id, members: RaftMembership::default() })
-        }
         _ => None,
     }
 }
@@ -178,11 +169,7 @@ async fn end_of_confirmed_leader(
     // With up to three voters, a quorum without this replica has all the others.
     let may_omit_candidate = replica.recovery.is_asking()
         && survey.is_some_and(|it| it.voters.len() > 3 && it.voters.contains(&replica.me()));
-    let call = match may_omit_candidate {
-        false => Call::ReadIndex,
-        true if replica.peers.version(*leader) >= ProtocolVersion::V7 => Call::CommitBlank,
-        true => return None,
-    };
+    let call = if may_omit_candidate { Call::CommitBlank } else { Call::ReadIndex };
     let call = replica.peers.call(*leader, replica.shard, &call, call_timeout(replica));
     let Ok(Response::ReadIndex(Some(at))) = call.await else { return None };
     // A read index is always in its leader's term.

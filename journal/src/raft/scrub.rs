@@ -30,7 +30,7 @@ use crate::{
         read::digest::first_range,
     },
     scrub::ScrubStatus,
-    transport::{Member, ProtocolVersion, Transport},
+    transport::{Member, Transport},
 };
 
 /// How long the scrub leaves the disk to a node that has just started.
@@ -210,15 +210,14 @@ impl Scrub {
         Ok(None)
     }
 
-    /// Returns these members without this node, if all of them can compute digests.
+    /// Returns these members without this node, if all of them are connected.
     fn others<'a>(
         &self,
         members: impl Iterator<Item = &'a Member>,
     ) -> Result<Vec<Member>, Incomplete> {
-        let check = |member: &Member| match self.transport.version(*member) {
-            version if version >= ProtocolVersion::V2 => Ok(*member),
-            _ if self.transport.peers().contains(member) => Err(Incomplete::Release(*member)),
-            _ => Err(Incomplete::Peer(*member, "it is not connected".into())),
+        let check = |member: &Member| match self.transport.peers().contains(member) {
+            true => Ok(*member),
+            false => Err(Incomplete::Peer(*member, "it is not connected".into())),
         };
         members.filter(|member| **member != self.transport.me()).map(check).collect()
     }

@@ -272,14 +272,13 @@ pub(crate) enum Call {
         to: u64,
         last: Option<RaftLogId>,
     },
-    /// Asks how far the receiver's log reaches. Requires protocol version 2.
+    /// Asks how far the receiver's log reaches.
     LogEnd,
-    /// Asks how far the receiver's log reaches before a term. Requires protocol version 7.
+    /// Asks how far the receiver's log reaches before a term.
     LogEndBefore(u64),
     /// Asks for the index that a follower must apply before a read is linearizable.
     ReadIndex,
-    /// Asks a leader to commit a blank entry, and to return its id as a read index. Requires protocol
-    /// version 7.
+    /// Asks a leader to commit a blank entry, and to return its id as a read index.
     CommitBlank,
     /// Starts or resumes a checkpoint transfer.
     CheckpointBegin {
@@ -309,10 +308,9 @@ pub(crate) enum Call {
     /// Asks for the group's membership as far as the receiver knows it.
     Members,
     /// The beats of all sleeping groups that the sender leads and the receiver belongs to. The
-    /// header's shard is unused. Requires protocol version 4.
+    /// header's shard is unused.
     Beats(Vec<Beat>),
     /// The poll before an early election or, if marked as a transfer, its request for a vote.
-    /// Requires protocol version 4.
     EarlyElection(VoteRequest<Group>),
 }
 

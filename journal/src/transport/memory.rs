@@ -141,12 +141,6 @@ impl MemoryNetwork {
         self.0.connect_all();
     }
 
-    /// The former name of [`restore_links`](Self::restore_links).
-    #[deprecated(note = "renamed to `restore_links`")]
-    pub fn mend(&self) {
-        self.restore_links()
-    }
-
     /// Holds back frames to the node at an address until [`release`](Self::release) is called.
     pub fn hold(&self, address: &str) {
         self.set_held(address, true);

@@ -214,7 +214,8 @@ async fn files_match_golden_bytes() {
             true => made.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1),
             false => made.len(),
         };
-        let golden = golden_dir().join(name);
+        // The golden log has version 2 of `META`, which is only read.
+        let golden = golden_dir().join(if name == "META" { "../META-3" } else { name });
         if write {
             fs::create_dir_all(golden_dir()).expect("a directory");
             fs::write(&golden, &made[..kept]).expect("written");

@@ -137,8 +137,8 @@ impl Transport for Broken {
 
     fn version(&self, peer: Member) -> ProtocolVersion {
         match self.bug {
-            Bug::VersionKnownLate if !self.version_asked.swap(true, SeqCst) => ProtocolVersion::V1,
-            Bug::VersionsDiffer if self.me() < peer => ProtocolVersion::V1,
+            Bug::VersionKnownLate if !self.version_asked.swap(true, SeqCst) => ProtocolVersion(0),
+            Bug::VersionsDiffer if self.me() < peer => ProtocolVersion(0),
             _ => self.inner.version(peer),
         }
     }

@@ -10,7 +10,7 @@ use duractor::{
     inspect::{CallChange, CallInfo, Cursor},
 };
 
-use crate::{common::*, levels::with_member_at};
+use crate::common::*;
 
 /// What the mock system does with a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -464,24 +464,6 @@ fn cluster(attempts: &Attempts) -> Sim {
             .activity(ActivitySettings::default(), |_: Email, _| async { Ok(()) })
     };
     Sim::new(app).nodes(3).shards(3)
-}
-
-#[test]
-fn call_is_rejected_while_a_member_has_a_release_without_activities() {
-    let attempts = Attempts::default();
-    passes(cluster(&attempts), 1, async |world: World| {
-        let leader = with_member_at(&world, 6).await;
-        let order = leader.entity::<Order>("1").unwrap();
-        let error = order.ask(Pay(Plan::SucceedAt(1))).await.unwrap_err();
-        assert_mentions(&error.to_string(), &["needs cluster level 7"]);
-        assert_eq!((error.commit_status(), attempts.counts()), (CommitStatus::None, (0, 0)));
-
-        world.restart(3);
-        world.until("the upgrade", secs(30), async || leader.check_level(7).is_ok()).await;
-        world.ask::<Order, _>("1", Pay(Plan::SucceedAt(1))).await.unwrap();
-        world.advance(secs(2)).await;
-    });
-    assert_eq!(attempts.counts().1, 1);
 }
 
 mod slow {

@@ -20,7 +20,6 @@ mod failover;
 mod growing;
 mod handoff;
 mod impaired_disk;
-mod levels;
 mod methods;
 mod mirror;
 mod model;

@@ -184,46 +184,6 @@ fn interval_of_zero_disables_the_scrub() {
     });
 }
 
-/// A transport whose peers run the first release, which cannot decode a request for a digest.
-struct FirstRelease(Arc<dyn Transport>);
-
-impl Transport for FirstRelease {
-    fn me(&self) -> Member {
-        self.0.me()
-    }
-
-    fn max_frame_bytes(&self) -> usize {
-        self.0.max_frame_bytes()
-    }
-
-    fn send(
-        &self,
-        to: Member,
-        on: Channel,
-        class: Priority,
-        frame: Bytes,
-    ) -> Result<(), SendError> {
-        assert!(frame[1] != 3 || frame[12] != 40, "a digest was requested");
-        self.0.send(to, on, class, frame)
-    }
-
-    fn listen(&self, channel: Channel, receiver: Arc<dyn Receiver>) {
-        self.0.listen(channel, receiver);
-    }
-
-    fn reach(&self, address: &str) {
-        self.0.reach(address);
-    }
-
-    fn forget(&self, address: &str) {
-        self.0.forget(address);
-    }
-
-    fn peers(&self) -> Vec<Member> {
-        self.0.peers()
-    }
-}
-
 struct Cluster {
     sims: Vec<SimEnv>,
     nodes: Vec<Arc<LogJournal>>,
@@ -232,15 +192,12 @@ struct Cluster {
 
 impl Cluster {
     /// Starts nodes that each have `entities` entities in sealed files.
-    async fn new(voters: u32, entities: usize, is_first_release: bool) -> Self {
+    async fn new(voters: u32, entities: usize) -> Self {
         let net = SimNetwork::new(1, NetConfig::default());
         let (mut sims, mut nodes) = (Vec::new(), Vec::new());
         for n in 1..=voters {
-            let (sim, mut transport) = (SimEnv::new(n.into()), net.start(Member::new(n, 1)));
+            let (sim, transport) = (SimEnv::new(n.into()), net.start(Member::new(n, 1)));
             (1..n).for_each(|other| transport.reach(&SimNetwork::address(NodeId(other))));
-            if is_first_release {
-                transport = Arc::new(FirstRelease(transport));
-            }
             let (mut config, mut replication) = (config(), Replication::new(transport));
             (config.scrub_interval_ms, config.segment_bytes) = (5_000, 256 << 10);
             replication.timing =
@@ -272,7 +229,7 @@ impl Cluster {
 #[test]
 fn damaged_file_is_repaired_without_a_reader() {
     run_sim(1, async |_| {
-        let cluster = Cluster::new(3, 20, false).await;
+        let cluster = Cluster::new(3, 20).await;
         let (path, at) = locate(&cluster.sims[0], 7);
         cluster.sims[0].disk().flip_bit(&path, at, 0);
         until(|| cluster.sims[0].disk().peek(&path).is_none()).await;
@@ -286,7 +243,7 @@ fn damaged_file_is_repaired_without_a_reader() {
 fn replica_that_differs_in_its_last_range_is_replaced() {
     run_sim(1, async |_| {
         // A range has about 1,000 entities.
-        let cluster = Cluster::new(3, 1_200, false).await;
+        let cluster = Cluster::new(3, 1_200).await;
         let last = (0..1_200).max_by_key(|key| id(*key).hash64()).unwrap();
         alter(&cluster.sims[1], last);
         cluster.nodes[1].verify().await.expect("the checksums are valid");
@@ -300,7 +257,7 @@ fn replica_that_differs_in_its_last_range_is_replaced() {
 fn replicas_are_not_repaired_without_a_unanimous_majority() {
     for (voters, altered) in [(2, &[0][..]), (3, &[0, 1])] {
         run_sim(1, async |_| {
-            let cluster = Cluster::new(voters, 20, false).await;
+            let cluster = Cluster::new(voters, 20).await;
             altered.iter().for_each(|n| alter(&cluster.sims[*n], *n));
             assert_eq!(cluster.first_pass().await, vec![(1, 1); voters as usize]);
             for (n, node) in cluster.nodes.iter().enumerate() {
@@ -310,15 +267,4 @@ fn replicas_are_not_repaired_without_a_unanimous_majority() {
             }
         });
     }
-}
-
-#[test]
-fn peers_of_the_first_release_are_not_asked_for_digests() {
-    run_sim(1, async |_| {
-        let cluster = Cluster::new(3, 20, true).await;
-        assert_eq!(cluster.first_pass().await, [(0, 0); 3]);
-        let ScrubStatus { compared, skipped, verified_bytes, .. } = status(&cluster.nodes[0]);
-        assert_eq!((compared, skipped), (0, 1));
-        assert!(verified_bytes > 0);
-    });
 }

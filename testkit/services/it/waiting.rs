@@ -17,7 +17,7 @@ use futures_util::{
 };
 use tokio::time::sleep;
 
-use crate::{common::*, levels::with_member_at};
+use crate::common::*;
 
 #[derive(Debug, PartialEq, Event)]
 struct Moved(i64);
@@ -404,46 +404,6 @@ fn command_without_a_handler_for_its_result_makes_no_call() {
         assert_mentions(&error, &["Resumed<Forgotten, _>"]);
         assert_eq!(calls(&world), 0);
     });
-}
-
-#[test]
-fn no_command_waits_until_every_member_has_level_9() {
-    passes(sim(), 1, async |world: World| {
-        let leader = with_member_at(&world, 8).await;
-        let account = leader.entity::<Account>("a").unwrap();
-        account.add(5).await.unwrap();
-        assert_mentions(&format!("{:?}", account.withdraw(1, false).await), &["cluster level 9"]);
-        world.restart(3);
-        world.until("the upgrade", secs(30), async || leader.check_level(9).is_ok()).await;
-        assert_eq!(account.withdraw(1, false).await.unwrap(), 4);
-    });
-}
-
-#[test]
-fn no_wait_is_imported_until_every_member_has_level_9() {
-    for deletes_events in [false, true] {
-        let sim = Sim::new(move |node, _: &World| {
-            let clear = with_state(Keys::default(), clear);
-            node.register(Till { deletes_events }).activity(ActivitySettings::default(), clear)
-        });
-        passes(sim.shards(1), 1, async |world: World| {
-            let node = world.node(1).unwrap();
-            node.entity::<Till>("a").unwrap().tell(Close {}).unwrap();
-            world.advance(secs(15)).await;
-            let chunks = node.export(Selection::default()).await.unwrap();
-            let chunks: Vec<_> = chunks.try_collect().await.unwrap();
-            let lines = String::from_utf8(chunks.concat()).unwrap();
-            assert_eq!(lines.contains("duractor.call-awaited"), !deletes_events, "{lines}");
-            let lines = lines.replace(r#""key":"a""#, r#""key":"b""#);
-            let import = || Import::read(lines.as_bytes(), tempfile::tempfile).unwrap();
-
-            let leader = with_member_at(&world, 8).await;
-            assert_mentions(&format!("{:?}", leader.import(import()).await), &["cluster level 9"]);
-            world.restart(3);
-            world.until("the upgrade", secs(30), async || leader.check_level(9).is_ok()).await;
-            leader.import(import()).await.unwrap();
-        });
-    }
 }
 
 #[test]

@@ -118,19 +118,11 @@ struct View {
     shards: Vec<ShardStatus>,
     #[serde(default)]
     pending_erasures: u64,
-    /// Version 0.1.0 does not send this.
-    #[serde(default)]
-    duractor: Option<String>,
+    duractor: String,
     #[serde(default)]
     commit: Option<String>,
     #[serde(default)]
     directory: Option<DirectoryState>,
-}
-
-impl View {
-    fn version(&self) -> String {
-        self.duractor.as_deref().unwrap_or("0.1.0").to_owned()
-    }
 }
 
 impl Answer for GetView {
@@ -199,7 +191,7 @@ impl Answer for GetView {
             problems,
             shards,
             pending_erasures: node.local_pending_erasures(),
-            duractor: Some(VERSION.to_owned()),
+            duractor: VERSION.to_owned(),
             commit: COMMIT.map(str::to_owned),
             directory: directory_state(&node),
         }
@@ -281,7 +273,7 @@ pub(crate) async fn collect(context: &Shared) -> Result<Status, ApiError> {
         let view = views.nodes.iter().find(|view| view.node == node);
         status.ready = view.map(|view| view.ready);
         status.disk = view.and_then(|view| view.disk);
-        status.duractor = view.map(View::version);
+        status.duractor = view.map(|view| view.duractor.clone());
         status.commit = view.and_then(|view| view.commit.clone());
         status.directory = view.and_then(|view| view.directory);
         status.leads = shards.iter().filter(|it| it.leader == Some(node)).count() as u32;
@@ -413,19 +405,4 @@ fn rebalance_status(balance: BalanceStatus) -> RebalanceStatus {
     });
     let suspended = balance.held_back;
     RebalanceStatus { suspended, moves: moves.collect(), waiting: balance.waiting }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn peer_that_reports_no_version_runs_the_first_release() {
-        let version = |more: &str| {
-            let view =
-                format!(r#"{{"node": 2, "ready": true, "problems": [], "shards": []{more}}}"#);
-            serde_json::from_str::<View>(&view).unwrap().version()
-        };
-        assert_eq!([version(""), version(r#", "duractor": "0.3.0""#)], ["0.1.0", "0.3.0"]);
-    }
 }

@@ -30,7 +30,6 @@ async fn cluster(site: &Site) -> Node {
     let builder = builder.register(Notes::<KEPT>).register(Notes::<DELETING>);
     let node = builder.register(Notes::<PRIVATE>).start().await.unwrap();
     node.cluster().unwrap().wait_ready(Duration::from_secs(60)).await.unwrap();
-    eventually(async || node.check_level(6).is_ok()).await;
     node
 }
 

@@ -11,13 +11,13 @@ use crate::failure::{Exit, Result};
 #[command(next_help_heading = "Encryption")]
 pub(crate) struct KeyArgs {
     /// Read the encryption keys from this file [env: DURACTOR_ENCRYPTION_KEY_FILE]
-    #[arg(long, value_name = "FILE", alias = "encryption-key-file", group = "key_source")]
+    #[arg(long, value_name = "FILE", group = "key_source")]
     key_file: Option<PathBuf>,
     /// Read them from the environment variable with this name [env: DURACTOR_ENCRYPTION_KEY_ENV]
-    #[arg(long, value_name = "NAME", alias = "encryption-key-env", group = "key_source")]
+    #[arg(long, value_name = "NAME", group = "key_source")]
     key_env: Option<String>,
     /// Read them from the output of this shell command [env: DURACTOR_ENCRYPTION_KEY_COMMAND]
-    #[arg(long, value_name = "COMMAND", alias = "encryption-key-command", group = "key_source")]
+    #[arg(long, value_name = "COMMAND", group = "key_source")]
     key_command: Option<String>,
 }
 

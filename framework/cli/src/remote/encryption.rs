@@ -29,7 +29,6 @@ pub(crate) enum EncryptionCommand {
     /// Show each node's keys, and which keys its files still need (the default)
     Status,
     /// Make every node load its keys again, and move its files to the first key
-    #[command(alias = "rotate")]
     Reload(Why),
     /// Load the keys again, and wait until all files on all nodes are under the first key
     Wait {

@@ -46,13 +46,13 @@ pub(crate) struct Export {
     #[arg(long, value_name = "KEY")]
     entity_key: Option<String>,
     /// Only events at or after this time, such as 2025-03-01T12:00:00Z or 2025-03-01
-    #[arg(long, value_name = "TIME", alias = "from", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
     since: Option<u64>,
     /// Only events before this time
-    #[arg(long, value_name = "TIME", alias = "to", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
     until: Option<u64>,
     /// Create this file once the export is complete, instead of printing
-    #[arg(long, short, value_name = "FILE", alias = "out")]
+    #[arg(long, short, value_name = "FILE")]
     output: Option<PathBuf>,
     /// Replace the file if it exists
     #[arg(long, requires = "output")]

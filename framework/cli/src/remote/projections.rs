@@ -17,7 +17,6 @@ use crate::{
 #[derive(Subcommand)]
 pub(crate) enum ProjectionsCommand {
     /// List the projections with their state and lag (the default)
-    #[command(alias = "status")]
     List,
     /// Show each worker of a projection
     Show(Projection),

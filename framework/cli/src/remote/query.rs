@@ -44,7 +44,7 @@ pub(crate) struct Query {
     #[arg(long, value_name = "KEY")]
     entity_key: Option<String>,
     /// Only entities whose key starts with this text
-    #[arg(long, value_name = "TEXT", alias = "prefix")]
+    #[arg(long, value_name = "TEXT")]
     key_prefix: Option<String>,
     /// Only entities of this tenant [default: all tenants]
     #[arg(long)]

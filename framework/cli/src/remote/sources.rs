@@ -16,7 +16,6 @@ use crate::{
 #[derive(Subcommand)]
 pub(crate) enum SourcesCommand {
     /// List the sources with their state and lag (the default)
-    #[command(alias = "status")]
     List,
     /// Show the position, lag and last error of each partition
     Show(Source),

@@ -24,7 +24,6 @@ pub(crate) enum QuarantineCommand {
     /// List the quarantined entities with their reasons (the default)
     List(Paging),
     /// Let an entity try to recover again
-    #[command(alias = "release")]
     Clear {
         #[command(flatten)]
         entity: Entity,

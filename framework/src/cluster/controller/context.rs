@@ -11,7 +11,7 @@ use std::{
 
 use duractor_journal::{
     Backpressure, Env, GroupStatus, JournalError, Member, NodeId, Role, ShardId, ShardMap, Term,
-    Transport, transport::ProtocolVersion,
+    Transport,
 };
 use futures_util::FutureExt;
 use tokio::{
@@ -30,7 +30,7 @@ use crate::{
         data_dir::{counters::PeerCounters, identity::Identity},
         model::{
             error::{ClusterError, RejectReason},
-            event::{LEVEL, SPLIT_LEVEL},
+            event::LEVEL,
             lineage::is_of_later_lineage,
             load::{Load, ShardLoad},
             properties::{MemberReport, Properties, Times},
@@ -79,6 +79,8 @@ pub(crate) struct Session {
     other_cluster: Option<u64>,
     /// The [lineage term](ClusterContext::lineage_term) of that cluster.
     other_term: Option<Term>,
+    /// The cluster level in the peer's hello.
+    pub(crate) level: Option<u16>,
 }
 
 /// The state with which a node detects an [old copy](super::old_copy) of a data directory.
@@ -196,6 +198,10 @@ fn timing_of(peer: Member) -> String {
     format!("the settings of {peer}")
 }
 
+pub(super) fn release_of(peer: Member) -> String {
+    format!("the release of {peer}")
+}
+
 impl ClusterContext {
     pub(crate) fn new(
         (config, env): (Config, Env),
@@ -302,7 +308,7 @@ impl ClusterContext {
 
     pub(crate) fn session_up(&self, peer: Member, number: u64) {
         let since = Instant::now();
-        let session = Session { number, since, other_cluster: None, other_term: None };
+        let session = Session { number, since, other_cluster: None, other_term: None, level: None };
         lock(&self.sessions).insert(peer, session);
         lock(&self.lost).remove(&peer);
     }
@@ -317,7 +323,12 @@ impl ClusterContext {
             self.calls.on_disconnect(peer);
             self.clear_rejection(peer);
             self.problem(&timing_of(peer), None);
+            self.problem(&release_of(peer), None);
         }
+    }
+
+    pub(crate) fn record_level(&self, peer: Member, level: Option<u16>) {
+        lock(&self.sessions).entry(peer).and_modify(|session| session.level = level);
     }
 
     /// Records, until its session ends, that a peer belongs to another cluster of the same name.
@@ -422,7 +433,7 @@ impl ClusterContext {
         let (mut about, loads, state) = (self.about(), self.own_loads(), self.state());
         // The leader takes the complement in its own state. If a member has joined since its last
         // overview, that member counts as reachable until the next one.
-        let is_compact = leader.is_some_and(|it| self.gate.version(it) >= ProtocolVersion::V5)
+        let is_compact = leader.is_some()
             && self.recent_overview().is_some_and(|it| it.status.revision == state.revision);
         let misses =
             is_compact.then(|| complement(&state, self.me, &std::mem::take(&mut about.reaches)));
@@ -499,7 +510,7 @@ impl ClusterContext {
     pub(crate) fn about(&self) -> MemberReport {
         MemberReport {
             properties: Properties::of(&self.config),
-            level: self.level(),
+            level: LEVEL,
             stopping: self.stopping.load(Ordering::Relaxed) || self.cannot_lead(),
             reaches: self.gate.peers(),
             revision: self.state().revision,
@@ -507,12 +518,6 @@ impl ClusterContext {
             probes: true,
             disk_full: self.disk_full_error().is_some(),
         }
-    }
-
-    /// Returns the level that this node supports.
-    pub(crate) fn level(&self) -> u16 {
-        // A cluster never asks a database that cannot split shards to do so.
-        if self.groups.can_split() || self.storage.is_some() { LEVEL } else { SPLIT_LEVEL - 1 }
     }
 
     /// Returns whether shards led by this node would stall because its entities are not running

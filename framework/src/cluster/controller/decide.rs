@@ -12,7 +12,7 @@ use super::{
 use crate::cluster::{
     model::{
         error::{ClusterError, RejectReason, list},
-        event::{ClusterEvent, LaterEvent},
+        event::{ClusterEvent, OLDEST_LEVEL},
         properties::{Affinity, DrainMode, MemberReport},
         state::{LeaderPreference, Phase},
     },
@@ -149,15 +149,8 @@ impl Decider {
         about: Option<MemberReport>,
         only_if_new: bool,
     ) -> Result<Reply, ClusterError> {
-        let level = about.as_ref().map_or(1, |about| about.level);
-        let needed = self.records.state.level;
-        if level < needed {
-            let reason = format!(
-                "the release of node {node} supports cluster state level {level}, but level \
-                 {needed} is in use; start it with a newer release"
-            );
-            return Err(RejectReason::NotNow { reason }.into());
-        }
+        let about = about.filter(|about| about.level >= OLDEST_LEVEL);
+        let about = about.ok_or_else(|| RejectReason::unsupported_release(node))?;
         let newest = self.records.state.newest(node);
         let newest = newest.and_then(|m| Some((m, self.records.state.members.get(&m)?.clone())));
         let mut reason = "a new node".to_owned();
@@ -191,12 +184,10 @@ impl Decider {
             }
         }
         let member = Member { node, incarnation };
-        let mut events = vec![ClusterEvent::Joining { member, address, token, reason }];
         // Record the properties at once, so that the node's share of the shards is right from the
         // start, and so that it does not lower the cluster's level in between.
-        if level.min(self.shared.view().level(&self.records.state)) >= 2 {
-            events.extend(about.map(|about| description(member, about)));
-        }
+        let joining = ClusterEvent::Joining { member, address, token, reason };
+        let events = [joining, description(member, about)];
         for batch in events.chunks(self.shared.config.log.max_batch_events) {
             self.records.record_all(batch).await?;
         }
@@ -251,6 +242,10 @@ impl Decider {
             Operation::Split { .. } if is_shared && !self.shared.groups.can_split() => {
                 return Err(RejectReason::needs_embedded("splitting a shard").into());
             }
+            Operation::Split { shard, .. } if !self.shared.groups.can_split() => {
+                let reason = "the journal does not implement splits".into();
+                return Err(RejectReason::CannotSplit { shard, reason }.into());
+            }
             Operation::Drain { node, mode } => return self.drain(node, mode, reason).await,
             Operation::Replication { factor } => return self.replicate(factor, reason).await,
             Operation::Split { shard, depth } => {
@@ -266,7 +261,7 @@ impl Decider {
             }
             Operation::Pause | Operation::Cancel => {
                 if settings.paused.is_none() {
-                    self.record(ClusterEvent::Paused { reason }).await?;
+                    self.records.record(&ClusterEvent::Paused { reason }).await?;
                 }
                 if operation == Operation::Cancel {
                     for shard in (0..self.records.state.shards).map(ShardId) {
@@ -306,7 +301,7 @@ impl Decider {
                 ClusterEvent::LeaderPreferred { shard, node, pinned: true, reason }
             }
         };
-        self.record(event).await
+        self.records.record(&event).await
     }
 
     async fn drain(
@@ -326,7 +321,7 @@ impl Decider {
         }
         check_drain(state, &self.shared.view(), member, mode)?;
         let decommission = mode == DrainMode::Decommission;
-        self.record(ClusterEvent::Draining { member, decommission, reason }).await?;
+        self.records.record(&ClusterEvent::Draining { member, decommission, reason }).await?;
         // Cancel changes in progress: leadership is not transferred while a shard waits for new
         // replicas.
         for shard in self.shared.running_steps().into_keys() {
@@ -342,11 +337,7 @@ impl Decider {
             return Ok(());
         }
         check_replication(state, &view, factor)?;
-        let event = LaterEvent::ReplicationChanged { factor, reason };
-        if let Some((_, member)) = view.oldest(state).filter(|(level, _)| *level < event.level()) {
-            return Err(RejectReason::OlderRelease { node: member.node }.into());
-        }
-        self.records.record(&event).await
+        self.records.record(&ClusterEvent::ReplicationChanged { factor, reason }).await
     }
 
     /// Returns a node's current incarnation.
@@ -357,20 +348,6 @@ impl Decider {
             Some(Phase::Removed) | None => Err(RejectReason::UnknownNode { node }),
             Some(_) => Ok(member),
         }
-    }
-
-    /// Records an event, provided that every member's release understands it.
-    async fn record(&mut self, event: ClusterEvent) -> Result<(), ClusterError> {
-        let needed = event.level();
-        let level = self.shared.view().level(&self.records.state);
-        if level < needed {
-            let reason = format!(
-                "a member's release supports only cluster state level {level}, but this \
-                 operation needs level {needed}; upgrade all nodes first"
-            );
-            return Err(RejectReason::NotNow { reason }.into());
-        }
-        self.records.record(&event).await
     }
 
     /// Cancels a group's change on whichever node leads the group. New replicas are dropped unless

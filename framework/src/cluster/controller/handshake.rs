@@ -2,12 +2,13 @@
 
 use duractor_journal::{Member, Term, Transport};
 
-use super::context::ClusterContext;
+use super::context::{ClusterContext, release_of};
 use crate::{
     cluster::{
         data_dir::counters::Counters,
         model::{
             error::RejectReason,
+            event::{LEVEL, OLDEST_LEVEL},
             properties::Times,
             state::{ClusterState, Phase},
         },
@@ -26,7 +27,9 @@ pub(crate) fn send_hello(shared: &ClusterContext, peer: Member) {
         let times = Some(Times::of(&shared.config));
         let lineage_term = shared.lineage_term();
         let counters = lock(&shared.copy_check.counters).as_ref().map(|it| it.of(peer));
-        let hello = Message::Hello { cluster_id, cluster, known, times, lineage_term, counters };
+        let level = Some(LEVEL);
+        let hello =
+            Message::Hello { cluster_id, cluster, known, times, lineage_term, counters, level };
         shared.calls.tell(peer, &hello);
     }
 }
@@ -97,7 +100,29 @@ pub(crate) fn check_peer(
             ),
         });
     }
-    check_membership(&shared.state(), peer)
+    let state = shared.state();
+    check_membership(&state, peer)?;
+    check_release(shared, &state, peer)
+}
+
+/// Checks that a peer runs at least the previous release, and lists a problem while it does not.
+///
+/// The hello of release 0.1.1 has no level, and neither has that of the release before it, so the
+/// level that the peer last reported to the cluster decides. A state that does not include this node
+/// yet is too old to say that.
+pub(crate) fn check_release(
+    shared: &ClusterContext,
+    state: &ClusterState,
+    peer: Member,
+) -> Result<(), RejectReason> {
+    let recorded = state.members.get(&peer).filter(|_| state.members.contains_key(&shared.me));
+    // A member has level 1 until its first report.
+    let recorded = recorded.map(|it| it.level).filter(|level| *level > 1);
+    let level = shared.session(peer).and_then(|session| session.level).or(recorded);
+    let is_older = level.is_some_and(|level| level < OLDEST_LEVEL);
+    let rejection = is_older.then(|| RejectReason::unsupported_release(peer.node));
+    shared.problem(&release_of(peer), rejection.as_ref().map(ToString::to_string));
+    rejection.map_or(Ok(()), Err)
 }
 
 /// Checks that a peer has not been removed or replaced, as far as this node knows.

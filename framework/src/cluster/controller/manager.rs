@@ -10,9 +10,7 @@ use std::{
     },
 };
 
-use duractor_journal::{
-    JournalError, Member, Role, ShardId, Transport, transport::ProtocolVersion,
-};
+use duractor_journal::{JournalError, Member, Role, ShardId, Transport};
 use ractor::{ActorProcessingErr, ActorRef};
 use tokio::{
     sync::oneshot,
@@ -25,7 +23,7 @@ use super::{
     execute::{cancel_change, execute_order, execute_step, handle_transfer_request, order},
     founding,
     handoff_hooks::HookLookup,
-    handshake::{check_membership, notify_clients, reject_peer, send_hello},
+    handshake::{check_membership, check_release, notify_clients, reject_peer, send_hello},
     leasing::{self, Candidate},
     lineage_store, mirroring,
     probe::Prober,
@@ -232,7 +230,7 @@ impl ManagerState {
         *lock(&shared.splitting) = self.decider.records.splitting;
         if let HookLookup::HandoffHooks(hooks) = shared.hook_registry.present() {
             hooks.set_mixed(state.is_mixed());
-            hooks.set_level(state.common_level(shared.me, shared.level()));
+            hooks.set_level(state.common_level(shared.me));
             if self.placed.replace(state.revision) != Some(state.revision) {
                 let members = state.sharing();
                 let replicas = |place: &Place| {
@@ -258,7 +256,11 @@ impl ManagerState {
                 }
                 // The first hello may have been lost.
                 _ if !shared.gate.is_admitted(peer) => send_hello(shared, peer),
-                _ => {}
+                _ => {
+                    if let Err(rejection) = check_release(shared, state, peer) {
+                        reject_peer(shared, peer, rejection);
+                    }
+                }
             }
         }
         if let Err(rejection) = check_membership(state, shared.me) {
@@ -387,14 +389,12 @@ impl ManagerState {
         let now_ms = self.shared.started.elapsed().as_millis() as u64;
         let state = &self.decider.records.state;
         match self.balancer.look(state, view, self.rules, now_ms) {
-            Some(event) if event.level() <= view.level(state) => {
-                self.decider.records.record(&event).await
-            }
-            _ => Ok(()),
+            Some(event) => self.decider.records.record(&event).await,
+            None => Ok(()),
         }
     }
 
-    /// Sends the balance status to every member that understands it.
+    /// Sends the balance status to every member.
     fn send_overview(&mut self, view: &View) {
         let shared = &self.shared;
         let state = &self.decider.records.state;
@@ -418,16 +418,9 @@ impl ManagerState {
         let overview =
             Overview { term, status: Box::new(status), health, mirror: self.offer.clone() };
         shared.take_overview(shared.me, overview.clone());
-        let compact = encode(&Message::Overview(overview.clone()));
-        let expanded = LazyCell::new(|| encode(&Message::Overview(overview.expanded())));
-        for (member, known) in &state.members {
-            // A member with a mirror reports its level only once it has an overview.
-            let understands = known.level >= 2 || self.offer.is_some();
-            if understands && *member != shared.me && shared.gate.is_admitted(*member) {
-                let is_compact = shared.gate.version(*member) >= ProtocolVersion::V5;
-                let frame = if is_compact { &compact } else { &*expanded };
-                shared.calls.tell_encoded(*member, frame.clone());
-            }
+        let frame = encode(&Message::Overview(overview));
+        for member in shared.gate.peers().into_iter().filter(|it| state.members.contains_key(it)) {
+            shared.calls.tell_encoded(member, frame.clone());
         }
     }
 

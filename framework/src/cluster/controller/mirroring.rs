@@ -7,10 +7,7 @@
 
 use std::{io, mem::take, path::Path, sync::Arc, time::Duration};
 
-use duractor_journal::{
-    Journal, Member, ReplayRange, Seq, ShardId, Term, Transport, disk::Disk,
-    transport::ProtocolVersion,
-};
+use duractor_journal::{Journal, Member, ReplayRange, Seq, ShardId, Term, Transport, disk::Disk};
 use futures_util::TryStreamExt;
 use tokio::time::timeout;
 
@@ -35,11 +32,7 @@ const PAGE_BYTES: usize = 128 << 10;
 /// Returns the most replicas that shard 0 should have, or `None` if every member should have one.
 pub(super) fn bound(shared: &ClusterContext, state: &ClusterState) -> Option<usize> {
     let bound = usize::from(shared.config.state_replicas.max(state.replication.into()));
-    let can_mirror = |(member, _): (&Member, _)| {
-        !shared.gate.is_admitted(*member) || shared.gate.version(*member) >= ProtocolVersion::V6
-    };
-    let applies = state.current().count() > bound && !state.has_shared_storage();
-    (applies && state.current().all(can_mirror)).then_some(bound)
+    (state.current().count() > bound && !state.has_shared_storage()).then_some(bound)
 }
 
 /// Returns the cluster leader's offer, given its previous one.

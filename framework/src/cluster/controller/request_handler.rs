@@ -97,7 +97,8 @@ impl RequestHandler {
         match message {
             // A node that was removed takes no part in handshakes.
             Message::Hello { .. } if shared.removal().is_some() => {}
-            Message::Hello { cluster_id, cluster, known, times, lineage_term, counters } => {
+            Message::Hello { cluster_id, cluster, known, times, lineage_term, counters, level } => {
+                shared.record_level(from, level);
                 match check_peer(shared, from, cluster_id, &cluster, lineage_term) {
                     Ok(()) => {
                         shared.clear_rejection(from);

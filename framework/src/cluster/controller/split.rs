@@ -12,7 +12,7 @@ use super::{context::ClusterContext, handoff_hooks::HandoffHooks, state_store::S
 use crate::{
     cluster::model::{
         error::{ClusterError, RejectReason},
-        event::{LaterEvent, SPLIT_LEVEL, state_entity},
+        event::{ClusterEvent, state_entity},
         lineage::lineage_entity,
         state::ClusterState,
         view::View,
@@ -23,13 +23,6 @@ use crate::{
     },
     support::locks::lock,
 };
-
-/// The level at which nodes can split the shards of a database.
-const DATABASE_SPLIT_LEVEL: u16 = 7;
-
-fn needed_level(state: &ClusterState) -> u16 {
-    if state.has_shared_storage() { DATABASE_SPLIT_LEVEL } else { SPLIT_LEVEL }
-}
 
 /// Returns what decides the advice for a cluster of `nodes` nodes.
 pub(crate) fn size_of(
@@ -62,11 +55,7 @@ pub(super) async fn start(
     if let Err(error) = records.map.split(shard, []) {
         return Err(RejectReason::CannotSplit { shard, reason: error.to_string() }.into());
     }
-    let level = needed_level(&records.state);
-    if let Some((_, member)) = shared.view().oldest(&records.state).filter(|it| it.0 < level) {
-        return Err(RejectReason::OlderRelease { node: member.node }.into());
-    }
-    records.record(&LaterEvent::SplitStarted { shard, reason }).await
+    records.record(&ClusterEvent::SplitStarted { shard, reason }).await
 }
 
 /// Starts the next split that the number of nodes calls for, if splits are automatic.
@@ -78,7 +67,6 @@ pub(super) async fn start_if_outgrown(
     if records.splitting.is_some()
         || !shared.groups.can_split()
         || state.held_back().is_some()
-        || view.level(state) < needed_level(state)
         || !shared.config.splits_automatically(records.map.initial())
     {
         return Ok(());
@@ -88,7 +76,7 @@ pub(super) async fn start_if_outgrown(
     // Load is left out, because a burst would cause a split that cannot be undone.
     let advice = advise(&records.map, size_of(shared, state, nodes), &BalanceStatus::default());
     let Some(SplitAdvice { shard, reason }) = advice.first() else { return Ok(()) };
-    records.record(&LaterEvent::SplitStarted { shard: *shard, reason: reason.to_string() }).await
+    records.record(&ClusterEvent::SplitStarted { shard: *shard, reason: reason.to_string() }).await
 }
 
 /// Makes this node's journal adopt the splits that are recorded or were reported.
@@ -112,7 +100,7 @@ pub(super) async fn record(
 ) -> Result<(), ClusterError> {
     let map = shared.groups.shard_map().get();
     while let Some(split) = map.origin(ShardId(records.map.count())) {
-        records.record(&LaterEvent::ShardSplit { split: split.clone() }).await?;
+        records.record(&ClusterEvent::ShardSplit { split: split.clone() }).await?;
     }
     Ok(())
 }

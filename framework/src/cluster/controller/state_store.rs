@@ -1,6 +1,6 @@
 //! Storage of the cluster state in the journal: reading the local replica, and appending events.
 
-use std::{fmt::Debug, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use duractor_journal::{
     AppendBatch, CommitStatus, EntityId, Env, EventRecord, Journal, JournalError, NewEvent,
@@ -12,7 +12,7 @@ use super::mirror::{Mirror, SystemStreams};
 use crate::{
     cluster::model::{
         error::ClusterError,
-        event::{ClusterEvent, LaterEvent, StateEvent, state_entity},
+        event::{ClusterEvent, state_entity},
         state::ClusterState,
     },
     codec::event::Event,
@@ -80,28 +80,23 @@ impl StateStore {
                     return Err(ClusterError::State { reason });
                 }
                 for event in decode(&record)? {
-                    match event {
-                        StateEvent::Original(event) => {
-                            self.state.apply(&event, record.seq, record.timestamp)
-                        }
-                        StateEvent::Later(event) => self.apply_later(&event, record.seq)?,
-                    }
+                    self.apply(&event, &record)?;
                 }
             }
         }
         Ok(())
     }
 
-    fn apply_later(&mut self, event: &LaterEvent, seq: Seq) -> Result<(), ClusterError> {
+    fn apply(&mut self, event: &ClusterEvent, record: &EventRecord) -> Result<(), ClusterError> {
         match event {
-            LaterEvent::ReplicationChanged { .. } => {}
-            LaterEvent::SplitStarted { shard, .. } => self.splitting = Some(*shard),
-            LaterEvent::ShardSplit { split } => {
+            ClusterEvent::SplitStarted { shard, .. } => self.splitting = Some(*shard),
+            ClusterEvent::ShardSplit { split } => {
                 self.map = self.map.clone().with(split.clone()).map_err(invalid_state)?;
                 self.splitting = None;
             }
+            _ => {}
         }
-        self.state.apply_later(event, seq);
+        self.state.apply(event, record.seq, record.timestamp);
         Ok(())
     }
 
@@ -138,18 +133,12 @@ impl StateStore {
     /// Other entities are written under the epoch of their shard's owner. This entity has many
     /// writers and no permanent one, so it uses whichever epoch is current, and relies on the
     /// expected sequence number for concurrency control.
-    pub(crate) async fn record(
-        &mut self,
-        event: &(impl Event + Debug),
-    ) -> Result<(), ClusterError> {
+    pub(crate) async fn record(&mut self, event: &ClusterEvent) -> Result<(), ClusterError> {
         self.record_all(std::slice::from_ref(event)).await
     }
 
     /// Like [`record`](Self::record), but appends one or more events atomically.
-    pub(crate) async fn record_all(
-        &mut self,
-        events: &[impl Event + Debug],
-    ) -> Result<(), ClusterError> {
+    pub(crate) async fn record_all(&mut self, events: &[ClusterEvent]) -> Result<(), ClusterError> {
         let mut encoded = Vec::new();
         for event in events {
             let schema = event.schema();
@@ -195,7 +184,7 @@ pub(crate) async fn changes(
     streams: SystemStreams<'_>,
     from: Seq,
     max: u64,
-) -> Result<Vec<(Seq, Timestamp, StateEvent)>, ClusterError> {
+) -> Result<Vec<(Seq, Timestamp, ClusterEvent)>, ClusterError> {
     let entity = entity_of(streams.journal)?;
     let mut pieces = streams.replay(&entity, ReplayRange { max, ..ReplayRange::from(from) });
     let mut changes = Vec::new();
@@ -216,17 +205,9 @@ fn invalid_state(reason: impl ToString) -> ClusterError {
     ClusterError::State { reason: reason.to_string() }
 }
 
-fn decode(record: &EventRecord) -> Result<Vec<StateEvent>, ClusterError> {
-    let (name, version) = (&*record.event.name, record.event.schema_version);
-    let payload = &record.event.payload;
-    let decoded = if LaterEvent::schemas().iter().any(|schema| schema.name == name) {
-        let events = LaterEvent::decode(name, version, payload);
-        events.map(|events| events.into_iter().map(StateEvent::Later).collect())
-    } else {
-        let events = ClusterEvent::decode(name, version, payload);
-        events.map(|events| events.into_iter().map(StateEvent::Original).collect())
-    };
-    decoded.map_err(invalid_state)
+fn decode(record: &EventRecord) -> Result<Vec<ClusterEvent>, ClusterError> {
+    let event = &record.event;
+    ClusterEvent::decode(&event.name, event.schema_version, &event.payload).map_err(invalid_state)
 }
 
 /// Awaits a journal call with a timeout.

@@ -7,7 +7,7 @@ use duractor_snapshot::SnapshotError;
 use serde::{Deserialize, Serialize};
 
 use super::restore_error::RestoreError;
-use crate::config::ConfigError;
+use crate::{config::ConfigError, net::link::UPGRADE_PROCEDURE};
 
 /// The highest replication factor.
 pub(crate) const MAX_REPLICATION: u8 = 9;
@@ -214,10 +214,6 @@ pub enum RejectReason {
     },
 }
 
-// The former name. A deprecated type alias would break `use Refusal::*`.
-#[doc(hidden)]
-pub use RejectReason as Refusal;
-
 /// Formats shards as `shard 1, shard 2`.
 pub(crate) fn list(shards: &[ShardId]) -> String {
     shards.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
@@ -226,6 +222,12 @@ pub(crate) fn list(shards: &[ShardId]) -> String {
 impl RejectReason {
     pub(crate) fn needs_embedded(operation: &str) -> Self {
         Self::NeedsEmbeddedJournal { operation: operation.into() }
+    }
+
+    /// Refuses a node whose release is older than the previous one. Every release can decode this.
+    pub(crate) fn unsupported_release(node: NodeId) -> Self {
+        let reason = format!("node {node} last ran a release before 0.1.1; {UPGRADE_PROCEDURE}");
+        Self::NotNow { reason }
     }
 
     /// Returns whether the rejection is permanent because the member is gone or must be replaced.
@@ -246,13 +248,6 @@ impl RejectReason {
             RejectReason::Unfinished { .. } => CommitStatus::Unknown,
             _ => CommitStatus::None,
         }
-    }
-
-    /// The former name of [`commit_status`](Self::commit_status).
-    #[deprecated(note = "renamed to `commit_status`")]
-    #[must_use]
-    pub fn effect(&self) -> CommitStatus {
-        self.commit_status()
     }
 }
 
@@ -445,13 +440,6 @@ impl ClusterError {
             ClusterError::Journal(error) => error.commit_status(),
             _ => CommitStatus::None,
         }
-    }
-
-    /// The former name of [`commit_status`](Self::commit_status).
-    #[deprecated(note = "renamed to `commit_status`")]
-    #[must_use]
-    pub fn effect(&self) -> CommitStatus {
-        self.commit_status()
     }
 }
 

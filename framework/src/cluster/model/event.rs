@@ -8,14 +8,15 @@ use crate::Event;
 /// `duractor.`.
 pub const STATE_KIND: &str = "duractor.cluster";
 
-/// The highest event level that this release understands.
+/// The cluster level of this release, which says what stored data and messages it understands.
 ///
-/// An event is recorded only if every member understands it, so that nodes of two releases can
-/// share a cluster.
+/// Nodes write what a level adds only once every member has that level, so that nodes of two
+/// releases can share a cluster.
 pub const LEVEL: u16 = 9;
 
-/// The level that shard splits need.
-pub(crate) const SPLIT_LEVEL: u16 = 6;
+/// The level of the previous release. Only nodes of at least this level are admitted, so every member
+/// counts as having it, even one that last ran an older release.
+pub(crate) const OLDEST_LEVEL: u16 = 9;
 
 /// Returns the id of the entity that holds the cluster state, given the initial number of shards.
 ///
@@ -49,6 +50,7 @@ pub(crate) fn in_shard_0(kind: &str, prefix: &str, shards: u16) -> Result<Entity
 
 /// A change to the cluster. Its timestamp is stored in the journal record.
 #[derive(Debug, Clone, PartialEq, Eq, Event)]
+#[non_exhaustive]
 pub enum ClusterEvent {
     /// The cluster was formed.
     #[event(name = "cluster-formed")]
@@ -243,57 +245,28 @@ pub enum ClusterEvent {
         /// The reason for the change.
         reason: String,
     },
-}
-
-impl ClusterEvent {
-    /// Returns the level that a release must support to understand this event.
-    #[must_use]
-    pub fn level(&self) -> u16 {
-        use ClusterEvent as E;
-        match self {
-            E::Formed { .. }
-            | E::Joining { .. }
-            | E::Joined { .. }
-            | E::Moved { .. }
-            | E::Leaving { .. }
-            | E::Removing { .. }
-            | E::Removed { .. }
-            | E::Recovered { .. } => 1,
-            // This enum cannot gain variants; events of higher levels are `LaterEvent`s.
-            _ => 2,
-        }
-    }
-}
-
-/// A change of level 3 or higher. These events share the entity with [`ClusterEvent`], which cannot
-/// gain variants because applications can match it exhaustively.
-#[derive(Debug, Clone, PartialEq, Eq, Event)]
-pub(crate) enum LaterEvent {
     /// The replication factor changed.
     #[event(name = "replication-changed")]
-    ReplicationChanged { factor: u8, reason: String },
+    ReplicationChanged {
+        /// The new number of nodes that store each event.
+        factor: u8,
+        /// The reason for the change.
+        reason: String,
+    },
     /// A shard is to be split. Only one split is pending at a time.
     #[event(name = "split-started")]
-    SplitStarted { shard: ShardId, reason: String },
+    SplitStarted {
+        /// The shard.
+        shard: ShardId,
+        /// The reason for the change.
+        reason: String,
+    },
     /// A split was committed in its shard's log.
     #[event(name = "shard-split")]
-    ShardSplit { split: Split },
-}
-
-impl LaterEvent {
-    /// Returns the level that a release must support to understand this event.
-    pub(crate) fn level(&self) -> u16 {
-        match self {
-            Self::ReplicationChanged { .. } => 3,
-            Self::SplitStarted { .. } | Self::ShardSplit { .. } => SPLIT_LEVEL,
-        }
-    }
-}
-
-/// Any event of the cluster state.
-pub(crate) enum StateEvent {
-    Original(ClusterEvent),
-    Later(LaterEvent),
+    ShardSplit {
+        /// The split.
+        split: Split,
+    },
 }
 
 #[cfg(test)]
@@ -301,15 +274,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn later_events_match_golden_bytes() {
-        let changed = LaterEvent::ReplicationChanged { factor: 5, reason: "r".into() };
-        let started = LaterEvent::SplitStarted { shard: ShardId(4), reason: "r".into() };
+    fn replication_and_split_events_match_golden_bytes() {
+        let changed = ClusterEvent::ReplicationChanged { factor: 5, reason: "r".into() };
+        let started = ClusterEvent::SplitStarted { shard: ShardId(4), reason: "r".into() };
         let split =
             serde_json::from_str(r#"{"parent":4,"term":2,"index":300,"pinned":[7]}"#).unwrap();
-        crate::golden::<LaterEvent>(&[
+        crate::golden::<ClusterEvent>(&[
             (&[changed], "replication-changed", 1, "050172"),
             (&[started], "split-started", 1, "017204"),
-            (&[LaterEvent::ShardSplit { split }], "shard-split", 1, "0402ac020107"),
+            (&[ClusterEvent::ShardSplit { split }], "shard-split", 1, "0402ac020107"),
         ]);
     }
 

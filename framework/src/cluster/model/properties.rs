@@ -108,17 +108,13 @@ pub struct MemberReport {
     /// release does not report this.
     #[serde(default)]
     pub log_delay_ms: u64,
-    /// Whether the member supports probing other members on request.
+    /// Always true. Release 0.1.1 asks only such members to probe others.
     #[serde(default)]
     pub probes: bool,
     /// Whether the member's log is out of disk space.
     #[serde(default)]
     pub disk_full: bool,
 }
-
-/// The former name of [`MemberReport`].
-#[deprecated(note = "renamed to `MemberReport`")]
-pub type About = MemberReport;
 
 impl MemberReport {
     /// Returns the report of a healthy node that reaches no peers.

@@ -6,7 +6,7 @@ use duractor_journal::{Member, NodeId, Seq, ShardId, Timestamp};
 use serde::Serialize;
 
 use super::{
-    event::{ClusterEvent, LaterEvent},
+    event::{ClusterEvent, LEVEL, OLDEST_LEVEL},
     properties::{Affinity, DrainMode, Properties},
 };
 
@@ -88,10 +88,6 @@ pub struct LeaderPreference {
     pub pinned: bool,
 }
 
-/// The former name of [`LeaderPreference`].
-#[deprecated(note = "renamed to `LeaderPreference`")]
-pub type Wish = LeaderPreference;
-
 /// The cluster state, folded from its events.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct ClusterState {
@@ -107,8 +103,6 @@ pub struct ClusterState {
     pub replication: u8,
     /// The cluster-wide settings.
     pub settings: Settings,
-    /// The highest level of any event applied. A release must support this level to read the state.
-    pub level: u16,
     /// All current and former members.
     #[serde(serialize_with = "as_list")]
     pub members: BTreeMap<Member, MemberState>,
@@ -133,7 +127,6 @@ impl ClusterState {
     pub fn apply(&mut self, event: &ClusterEvent, seq: Seq, at: Timestamp) {
         use ClusterEvent as E;
         self.revision = seq.0;
-        self.level = self.level.max(event.level());
         match event {
             E::Formed { cluster_id, name, shards, replication, member, address, reason } => {
                 self.cluster_id = Some(*cluster_id);
@@ -207,6 +200,13 @@ impl ClusterState {
                 self.settings.leaders.remove(shard);
                 self.settings.leaders.extend(request);
             }
+            E::ReplicationChanged { factor, .. } => self.replication = *factor,
+            E::SplitStarted { .. } => {}
+            E::ShardSplit { split } => {
+                let affinity = self.settings.affinity.get(&split.parent).cloned();
+                self.settings.affinity.extend(affinity.map(|it| (ShardId(self.shards), it)));
+                self.shards += 1;
+            }
         }
     }
 
@@ -215,26 +215,12 @@ impl ClusterState {
         self.cluster_id.is_some() && self.replication == 0
     }
 
-    /// Returns the highest level that every member supports. The record of `me` may be missing or
-    /// outdated, so its level is given.
-    pub(crate) fn common_level(&self, me: Member, own: u16) -> u16 {
-        let levels = self.current().map(|(member, it)| if *member == me { own } else { it.level });
-        levels.min().unwrap_or(1)
-    }
-
-    /// Applies the next event like [`apply`](Self::apply), if it is of level 3 or higher.
-    pub(crate) fn apply_later(&mut self, event: &LaterEvent, seq: Seq) {
-        self.revision = seq.0;
-        self.level = self.level.max(event.level());
-        match event {
-            LaterEvent::ReplicationChanged { factor, .. } => self.replication = *factor,
-            LaterEvent::SplitStarted { .. } => {}
-            LaterEvent::ShardSplit { split } => {
-                let affinity = self.settings.affinity.get(&split.parent).cloned();
-                self.settings.affinity.extend(affinity.map(|it| (ShardId(self.shards), it)));
-                self.shards += 1;
-            }
-        }
+    /// Returns the highest level that every member supports. The record of `me` may be outdated, so
+    /// this release's level counts instead.
+    pub(crate) fn common_level(&self, me: Member) -> u16 {
+        let levels =
+            self.current().map(|(member, it)| if *member == me { LEVEL } else { it.level });
+        levels.min().unwrap_or(0).max(OLDEST_LEVEL)
     }
 
     fn put(

@@ -156,19 +156,4 @@ impl View {
             && !self.is_stopping(member)
             && !self.sick.contains_key(&member)
     }
-
-    /// Returns the highest level of events that every member understands, based on each member's
-    /// current report or its last known level.
-    #[must_use]
-    pub fn level(&self, state: &ClusterState) -> u16 {
-        self.oldest(state).map_or(1, |(level, _)| level)
-    }
-
-    /// Returns the lowest level among the members, and a member that has it.
-    pub(crate) fn oldest(&self, state: &ClusterState) -> Option<(u16, Member)> {
-        let level = |(member, known): (&Member, &MemberState)| {
-            (self.about.get(member).map_or(known.level, |about| about.level), *member)
-        };
-        state.current().map(level).min()
-    }
 }

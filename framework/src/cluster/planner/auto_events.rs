@@ -21,8 +21,6 @@ pub(crate) fn auto_events(
     let mut events = described(state, view);
     events.extend(members(state, view, has_mirrors));
     events.extend(absent(state, view));
-    let level = view.level(state);
-    events.retain(|event| event.level() <= level);
     events
 }
 

@@ -90,10 +90,6 @@ pub struct RebalancePlan {
     pub shards: u16,
 }
 
-/// The former name of [`RebalancePlan`].
-#[deprecated(note = "renamed to `RebalancePlan`")]
-pub type Forecast = RebalancePlan;
-
 /// Computes the moves that a hypothetical change would cause.
 ///
 /// # Errors

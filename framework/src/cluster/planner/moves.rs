@@ -26,10 +26,6 @@ pub enum MovePhase {
     Leader,
 }
 
-// The former name. A deprecated type alias would break `use Doing::*`.
-#[doc(hidden)]
-pub use MovePhase as Doing;
-
 /// The status of a replica or leadership move in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]

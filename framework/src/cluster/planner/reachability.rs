@@ -34,10 +34,6 @@ pub struct MemberHealth {
     pub sick: Option<String>,
 }
 
-/// The former name of [`MemberHealth`].
-#[deprecated(note = "renamed to `MemberHealth`")]
-pub type Sight = MemberHealth;
-
 /// Returns all members that any reporting member can reach.
 pub(crate) fn reached(about: &BTreeMap<Member, MemberReport>) -> BTreeSet<Member> {
     about.values().flat_map(|about| about.reaches.iter().copied()).collect()
@@ -114,9 +110,9 @@ pub(crate) fn complement(state: &ClusterState, me: Member, listed: &[Member]) ->
 }
 
 /// Selects the members to ask, in the given round, to probe a member that `me` cannot reach. They
-/// are chosen round-robin among the reachable members that support probes.
+/// are chosen round-robin among the reachable members that have reported.
 pub(crate) fn helpers(view: &View, me: Member, about: Member, round: usize) -> Vec<Member> {
-    let able = |member: &Member| view.about.get(member).is_some_and(|about| about.probes);
+    let able = |member: &Member| view.about.contains_key(member);
     let fit = view.up.keys().copied().filter(|member| *member != me && *member != about);
     let fit: Vec<Member> = fit.filter(able).collect();
     let from = if fit.is_empty() { 0 } else { round * PROBE_HELPERS % fit.len() };
@@ -180,10 +176,7 @@ mod tests {
         assert_eq!(ask(&view, 1), [m(5), m(2), m(3)]);
         let both: BTreeSet<_> = ask(&view, 0).into_iter().chain(ask(&view, 1)).collect();
         assert_eq!(both.len(), 4, "all members except the prober and the target");
-        // Older releases do not support probes.
-        for about in view.about.values_mut() {
-            about.probes = false;
-        }
+        view.about.clear();
         assert_eq!(ask(&view, 0), []);
     }
 }

@@ -35,8 +35,6 @@ pub(crate) enum Obstacle {
     Unconfirmed(NodeId),
     #[error("cluster.bootstrap_expect is {theirs} on node {node}, but {ours} on this node")]
     Differs { node: NodeId, theirs: u32, ours: u32 },
-    #[error("node {0} runs an older release, so a cluster may already exist")]
-    OlderRelease(NodeId),
     #[error("node {0} has seen an existing cluster")]
     ClusterExists(NodeId),
     #[error("node {0} is forming a cluster with --bootstrap")]
@@ -74,9 +72,6 @@ async fn round(
     peers.retain(|peer| !is_client(*peer));
     if let Some(peer) = peers.iter().find(|peer| peer.incarnation != JOINING_INCARNATION) {
         return Err(Obstacle::ClusterExists(peer.node));
-    }
-    if let Some(peer) = peers.iter().find(|peer| transport.version(**peer) < ProtocolVersion::V2) {
-        return Err(Obstacle::OlderRelease(peer.node));
     }
     let founders = other_founders(transport.me().node, &peers, expect)?;
     let ask = |peer: Member| async move {

@@ -126,15 +126,6 @@ pub trait OpenGroups: Send + Sync + 'static {
 /// Opens the file-based journal.
 pub struct FileJournalOpener;
 
-/// The former name of [`FileJournalOpener`].
-#[deprecated(note = "renamed to `FileJournalOpener`")]
-pub type OpenLog = FileJournalOpener;
-
-/// The former name of the value [`FileJournalOpener`].
-#[deprecated(note = "renamed to `FileJournalOpener`")]
-#[allow(non_upper_case_globals, reason = "replaces a unit struct")]
-pub const OpenLog: FileJournalOpener = FileJournalOpener;
-
 impl OpenGroups for FileJournalOpener {
     fn open(
         &self,
@@ -179,15 +170,6 @@ impl OpenGroups for FileJournalOpener {
 
 /// A transport factory without any links, for a single-node cluster.
 pub struct NoNetwork;
-
-/// The former name of [`NoNetwork`].
-#[deprecated(note = "renamed to `NoNetwork`")]
-pub type Alone = NoNetwork;
-
-/// The former name of the value [`NoNetwork`].
-#[deprecated(note = "renamed to `NoNetwork`")]
-#[allow(non_upper_case_globals, reason = "replaces a unit struct")]
-pub const Alone: NoNetwork = NoNetwork;
 
 impl Connect for NoNetwork {
     fn connect(&self, me: Member) -> BoxFuture<'_, Result<Arc<dyn Transport>, ClusterError>> {

@@ -9,7 +9,7 @@ use std::{
 
 use duractor_journal::{
     Env, Member, Transport,
-    transport::{Channel, Event, ProtocolVersion, Receiver},
+    transport::{Channel, Event, Receiver},
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use tokio::time::Instant;
@@ -162,9 +162,7 @@ impl Joiner {
     fn rivals(&self) -> Vec<Member> {
         let mut peers = self.transport.peers();
         peers.retain(|peer| {
-            peer.incarnation == JOINING_INCARNATION
-                && peer.node < self.config.node_id()
-                && self.transport.version(*peer) >= ProtocolVersion::V2
+            peer.incarnation == JOINING_INCARNATION && peer.node < self.config.node_id()
         });
         peers
     }
@@ -352,10 +350,6 @@ impl Joiner {
         let address = self.address.clone();
         let about = MemberReport::initial(Properties::of(&self.config), LEVEL);
         let only_if_new = misplaced::is_possible(&self.config, &self.env).await;
-        // The first release would ignore the condition.
-        if only_if_new && self.transport.version(peer) == ProtocolVersion::V1 {
-            return Err(RejectReason::WouldReplaceDisk { node });
-        }
         let request = Request::Join { node, address, token, about: Some(about), only_if_new };
         match self.calls.ask(peer, request, REQUEST_TIMEOUT).await? {
             Reply::Welcome { cluster_id, incarnation, shards, members } => {

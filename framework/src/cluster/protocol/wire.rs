@@ -56,6 +56,9 @@ pub(crate) enum Message {
         /// The sender's counters for the receiver. `None` from nodes that keep none.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         counters: Option<Counters>,
+        /// The sender's cluster level. `None` from release 0.1.1.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        level: Option<u16>,
     },
     /// The peer is not admitted. The cluster ids show which of the two nodes is in the wrong place.
     #[serde(rename = "refused")]
@@ -83,8 +86,7 @@ pub(crate) enum Message {
     },
     /// The groups that a node leads. Sent periodically to the leader of shard 0.
     Report(Report),
-    /// The rebalancing status. Sent periodically by the leader of shard 0 to all members that
-    /// understand it.
+    /// The rebalancing status. Sent periodically by the leader of shard 0 to all members.
     Overview(Overview),
     /// The member list. Sent to a client when it connects and whenever the list changes. Clients
     /// send nothing on this channel.
@@ -101,17 +103,16 @@ pub(crate) enum Message {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         splits: Vec<Split>,
     },
-    /// Asks the other of two nodes for a seat in the witness. Requires protocol version 6.
+    /// Asks the other of two nodes for a seat in the witness.
     InSync {
         /// The number that identifies the sender's process.
         token: u64,
         /// Whether the sender reaches its witness, and has found its seat there.
         is_seated: bool,
     },
-    /// Sent periodically between two nodes with a witness. Requires protocol version 7.
+    /// Sent periodically between two nodes with a witness.
     Standing(Standing),
-    /// The sender is stopping, and its process will not claim the witness's record. Requires
-    /// protocol version 7.
+    /// The sender is stopping, and its process will not claim the witness's record.
     Resigned,
 }
 
@@ -129,8 +130,7 @@ pub(crate) struct Report {
     /// The sender's shard map, if it has a split that its cluster state lacks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) map: Option<ShardMap>,
-    /// The members that the sender does not reach, in place of [`MemberReport::reaches`]. Sent
-    /// only to peers of version 5.
+    /// The members that the sender does not reach, in place of [`MemberReport::reaches`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) misses: Option<Vec<Member>>,
     /// The replicas that the sender knows to be unable to acknowledge writes.
@@ -151,7 +151,7 @@ pub(crate) struct Overview {
     pub(crate) term: Term,
     /// The status.
     pub(crate) status: Box<BalanceStatus>,
-    /// The members' health, in place of [`BalanceStatus::sights`]. Sent only to peers of version 5.
+    /// The members' health, in place of [`BalanceStatus::sights`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) health: Option<HealthSummary>,
     /// Set if some members must mirror shard 0 instead of replicating it.
@@ -160,7 +160,7 @@ pub(crate) struct Overview {
 }
 
 impl Overview {
-    /// Moves the members' health into the status, where every release expects it.
+    /// Moves the members' health into the status.
     pub(crate) fn expanded(mut self) -> Self {
         if let Some(health) = self.health.take() {
             self.status.sights = health.expand();
@@ -186,8 +186,7 @@ pub(crate) enum Request {
         /// The node's report about itself. `None` from releases that do not send one.
         #[serde(default)]
         about: Option<MemberReport>,
-        /// Whether to reject the request if it would replace a member's disk. The first release
-        /// ignores this.
+        /// Whether to reject the request if it would replace a member's disk.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         only_if_new: bool,
     },
@@ -226,7 +225,7 @@ pub(crate) enum Request {
         basis: Option<Basis>,
         /// Set for a leadership transfer requested by an operator instead of the planner: the
         /// number of nodes that may still forward the request. The group's leader first checks that
-        /// the target is fit to lead. Older releases skip this check.
+        /// the target is fit to lead.
         #[serde(default)]
         hops: Option<u8>,
     },
@@ -261,16 +260,16 @@ pub(crate) enum Request {
         /// The node being drained.
         node: NodeId,
     },
-    /// Carries a [`NodeQuery`](super::queries::NodeQuery). Sent only to peers of version 2.
+    /// Carries a [`NodeQuery`](super::queries::NodeQuery).
     Query {
         /// The query's name.
         name: String,
         /// The query, as JSON.
         body: String,
     },
-    /// Asks a node that is not a member what it is about to do. Sent only to peers of version 2.
+    /// Asks a node that is not a member what it is about to do.
     Intent,
-    /// Asks for the events of the mirrored streams. Sent only to peers of version 6.
+    /// Asks for the events of the mirrored streams.
     Mirror {
         /// The last event that the sender has of each stream.
         after: Vec<Seq>,
@@ -635,6 +634,7 @@ mod tests {
             RejectReason::WouldBreakQuorum { node: NodeId(1), shards: vec![ShardId(0)] };
         for message in [
             Message::Hello {
+                level: None,
                 cluster_id: u64::MAX,
                 cluster: "c".into(),
                 known: true,

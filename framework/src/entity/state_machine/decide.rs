@@ -27,7 +27,7 @@ impl StateMachine {
         self.context.now = now;
         self.context.request_id.clone_from(&envelope.options().request_id);
         self.context.origin.clone_from(&envelope.options().origin);
-        (self.context.numbers, self.context.level) = (self.meta.last_numbers(now), (rules.level)());
+        self.context.numbers = self.meta.last_numbers(now);
         let is_multi_site = rules.settings.multi_site;
         if is_multi_site && let Some(event) = envelope.take_remote_event() {
             return self.merge(rules, now, event);
@@ -187,9 +187,7 @@ impl StateMachine {
     fn stored_request_id(&self, envelope: &dyn Envelope) -> Option<RequestId> {
         let options = envelope.options();
         let id = options.request_id.as_ref()?;
-        // An earlier release would not find a bound id, and would execute a retry again.
         let digest = options.metadata.request_digest();
-        let digest = digest.filter(|_| self.context.level >= binding::LEVEL);
         Some(digest.map_or_else(|| id.clone(), |digest| binding::bind(id, digest)))
     }
 

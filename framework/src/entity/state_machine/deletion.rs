@@ -71,7 +71,6 @@ impl StateMachine {
         let is_first = self.seq() == Seq::ZERO && (delivers || self.context.origin.is_some());
         let marker = self.marker(rules, (effect.delete, creates || is_first), delivers)?;
         if deletes(marker.as_ref()) {
-            (rules.check_deletion)().map_err(Halt::Refuse)?;
             effect.after.deleted = true;
         }
         Ok(marker)

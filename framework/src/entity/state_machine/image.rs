@@ -27,22 +27,12 @@ const PLAIN: u8 = 1;
 const WITH_META: u8 = 2;
 const WITH_GENERATION: u8 = 3;
 
-/// Encodes a snapshot of an encoded state, without the metadata of pending work.
+/// Encodes a snapshot of an encoded state.
 pub(crate) fn encode(
     generation: Generation,
     state: &[u8],
     window: &DedupWindow,
     meta: &SystemState,
-) -> Result<Bytes, String> {
-    encode_with(generation, state, (window, meta), false)
-}
-
-/// Like [`encode`], but can include that metadata.
-pub(super) fn encode_with(
-    generation: Generation,
-    state: &[u8],
-    (window, meta): (&DedupWindow, &SystemState),
-    with_metadata: bool,
 ) -> Result<Bytes, String> {
     let text = |error: postcard::Error| error.to_string();
     let mut out = Vec::new();
@@ -53,7 +43,7 @@ pub(super) fn encode_with(
     out.push(if meta.is_empty() { PLAIN } else { WITH_META });
     out = window.encode(out).map_err(text)?;
     if !meta.is_empty() {
-        let packed = meta.pack(with_metadata).map_err(|error| error.to_string())?;
+        let packed = meta.pack().map_err(|error| error.to_string())?;
         out = postcard::to_extend(&packed, out).map_err(text)?;
     }
     Ok([&out, state].concat().into())

@@ -75,7 +75,7 @@ impl StateMachine {
         }
         for request in &mut requests {
             if let SystemRequest::Call { key, .. } = request {
-                key.get_or_insert((rules.call_key)().map_err(Halt::Refuse)?);
+                key.get_or_insert_with(&rules.call_key);
             }
         }
         let limits = (!is_accepted || planted!(OutboxBlocksWork)).then_some(&rules.settings);
@@ -87,10 +87,6 @@ impl StateMachine {
             Denied::Limit(what, limit) => self.limit(what, limit),
             Denied::Error(error) => Halt::Refuse(error),
         })?;
-        let (needed, level) = (granted.iter().filter_map(Reserved::level).max(), (rules.level)());
-        if let Some(needed) = needed.filter(|needed| *needed > level) {
-            return Err(Halt::Refuse(AskError::needs_level(needed, level)));
-        }
         self.check_backlogs(rules, &granted, is_accepted)?;
         Ok(granted)
     }

@@ -53,7 +53,7 @@ use crate::{
         context::Context,
         erased::{BoxEntity, BoxState, Events},
         erased_effect::{BoxEnvelope, Envelope, ErasedEffect, panic_text},
-        error::{AskError, UNKNOWN_LEVEL},
+        error::AskError,
         metadata::Metadata,
         multi_site::stamp::Replica,
         settings::EntitySettings,
@@ -70,12 +70,8 @@ pub(crate) struct Rules {
     pub(crate) generations: BTreeMap<u16, u64>,
     /// The node's backlogs, which all kinds share.
     pub(crate) backlogs: Arc<Backlogs>,
-    /// Fails while a member of the cluster could not replay a deletion.
-    pub(crate) check_deletion: Box<dyn Fn() -> Result<(), AskError> + Send + Sync>,
-    /// Returns the key for a new call, or fails while a member could not replay the call.
-    pub(crate) call_key: Box<dyn Fn() -> Result<CallKey, AskError> + Send + Sync>,
-    /// Returns the highest cluster level that every member supports.
-    pub(crate) level: Box<dyn Fn() -> u16 + Send + Sync>,
+    /// Returns the key for a new call.
+    pub(crate) call_key: Box<dyn Fn() -> CallKey + Send + Sync>,
     /// Returns this cluster as a writer of multi-site entities.
     pub(crate) replica: Box<dyn Fn() -> Replica + Send + Sync>,
     warnings: Warnings,
@@ -89,16 +85,13 @@ impl Rules {
         let names = entity.event_schemas().iter().map(|s| (s.name, s.name.into())).collect();
         let (backlogs, warnings) = Default::default();
         let generations = BTreeMap::new();
-        let check_deletion = Box::new(|| Ok(()));
         Self {
             entity,
             settings,
             limits,
             generations,
             backlogs,
-            check_deletion,
-            call_key: Box::new(|| Ok(CallKey::default())),
-            level: Box::new(|| u16::MAX),
+            call_key: Box::new(CallKey::default),
             replica: Box::new(Replica::default),
             warnings,
             names,
@@ -513,11 +506,6 @@ impl StateMachine {
                     }
                 }
                 return Some(what);
-            }
-            // Without its digest, another request with this id would get this one's reply.
-            if digest.is_some() && (rules.level)() == UNKNOWN_LEVEL {
-                envelope.reject(AskError::needs_level(binding::LEVEL, UNKNOWN_LEVEL));
-                return Some(ReplyKind::Read);
             }
         }
         let known = self.reply_if_duplicate(envelope);

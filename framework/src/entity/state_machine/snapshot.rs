@@ -10,7 +10,6 @@ use crate::{
     entity::{
         erased::{BoxState, DynState},
         erased_effect::panic_text,
-        system_state::METADATA_LEVEL,
     },
 };
 
@@ -61,13 +60,7 @@ impl StateMachine {
     pub(super) fn image(&mut self, rules: &Rules, state: &[u8]) -> Option<Bytes> {
         self.snapshot_at = self.seq();
         let generation = rules.generations.get(&rules.settings.state_version).copied();
-        // An earlier release cannot use a snapshot with metadata. After a downgrade it replays the
-        // events instead, so they must exist.
-        let with_metadata = (rules.level)() >= METADATA_LEVEL
-            && !rules.settings.delete_events
-            && self.meta.last_deletion().is_none();
-        let image =
-            image::encode_with(generation, state, (&self.window, &self.meta), with_metadata);
+        let image = image::encode(generation, state, &self.window, &self.meta);
         image.map_or_else(|reason| self.skip_snapshot(&reason), Some)
     }
 

@@ -283,19 +283,6 @@ fn duplicate_of_failed_in_flight_request_has_unknown_outcome() {
 }
 
 #[test]
-fn request_with_a_digest_is_rejected_until_the_cluster_level_is_known() {
-    let mut harness = Harness::new();
-    let metadata = Metadata::default().with_request_digest(b"body");
-    let options = Options { metadata, ..with_request_id() };
-    harness.rules.level = Box::new(|| UNKNOWN_LEVEL);
-    let (_, mut reply) = harness.command(Add(1), options.clone());
-    assert_eq!(harness.release(), 1);
-    assert!(matches!(reply.try_recv(), Ok(Err(AskError::Unavailable { .. }))));
-    harness.rules.level = Box::new(|| binding::LEVEL);
-    assert_eq!(harness.add_with(1, options).0.expected, Seq(0));
-}
-
-#[test]
 fn in_flight_batches_are_bounded_by_bytes() {
     let mut harness = Harness::new();
     let settings = EntitySettings::default().max_in_flight(100).max_in_flight_bytes(2);

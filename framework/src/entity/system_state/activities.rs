@@ -9,13 +9,6 @@ use serde::{Deserialize, Serialize};
 use super::{Section, call::Call, timetable::Timetable};
 use crate::{entity::call_options::CallOptions, support::counted::Counted};
 
-/// The cluster level from which every member can replay the events of activities.
-pub(crate) const ACTIVITY_LEVEL: u16 = 7;
-/// The cluster level from which every member can replay a command that waits for a call.
-pub(crate) const WAITER_LEVEL: u16 = 9;
-/// The cluster level from which every member can read a call's [`Details`].
-pub(crate) const DETAILS_LEVEL: u16 = 9;
-
 /// The name of a call that no activity executes. It is due only once it is stopped, usually with
 /// [`Stop::Answered`]. A command waits for such a call in order to get its reply from a later one.
 pub(crate) const PROMISE: &str = "(promise)";

@@ -12,8 +12,6 @@ use super::SystemState;
 pub(crate) const DELETED: &str = "duractor.deleted";
 /// The stored name of [`Reserved::StillDeleted`](super::Reserved::StillDeleted).
 const STILL_DELETED: &str = "duractor.still-deleted";
-/// The cluster level from which every member can replay the markers.
-pub(crate) const DELETION_LEVEL: u16 = 4;
 
 /// Returns whether a record deletes its entity.
 #[must_use]

@@ -9,9 +9,6 @@ use serde::{Deserialize, Serialize};
 use super::{Reserved, Section, SystemState};
 use crate::entity::metadata::{Entries, Metadata};
 
-/// The cluster level from which every member can read this metadata in a snapshot.
-pub(crate) const METADATA_LEVEL: u16 = 9;
-
 /// This type is stored, so its fields must stay in this order.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Inherited {

@@ -40,10 +40,7 @@ use bytes::Bytes;
 use duractor_journal::{EntityId, Seq, Timestamp};
 
 use self::{
-    activities::{
-        Activities, CallKey, DETAILS_LEVEL, Details, FailedAttempt, PendingCall, Sender, Stop,
-        WAITER_LEVEL, Waiter,
-    },
+    activities::{Activities, CallKey, Details, FailedAttempt, PendingCall, Sender, Stop, Waiter},
     deletion::LastDeletion,
     held::Preparations,
     inbox::{Inbox, LastDelivery},
@@ -56,7 +53,6 @@ pub(crate) use self::{
     call::{Call, Then},
     held::{Preparation, StoredEvent},
     inbox::DedupResult,
-    inherited::METADATA_LEVEL,
     requests::{Denied, Origin, SystemRequest, When, WorkItem},
 };
 use crate::{
@@ -144,19 +140,6 @@ pub(crate) enum Reserved {
     CallsCancelled { numbers: Vec<u64>, after: u64 },
 }
 
-impl Reserved {
-    /// Returns the cluster level that the event needs, if that is above the level of calls.
-    pub(crate) fn level(&self) -> Option<u16> {
-        match self {
-            Self::CallAwaited { .. } => Some(WAITER_LEVEL),
-            Self::CallConfigured { .. }
-            | Self::CallCheckpointed { .. }
-            | Self::CallsCancelled { .. } => Some(DETAILS_LEVEL),
-            _ => None,
-        }
-    }
-}
-
 /// One component of the system state, as stored in a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Event)]
 enum Section {
@@ -186,16 +169,6 @@ enum Section {
 
 /// An encoded section: its name, version and fields.
 pub(crate) type Packed = (String, u16, Bytes);
-
-/// Returns the cluster level from which a section may be imported, if that is restricted.
-pub(crate) fn section_level((name, ..): &Packed) -> Option<u16> {
-    match name.as_str() {
-        "waiters" => Some(WAITER_LEVEL),
-        "call-details" => Some(DETAILS_LEVEL),
-        "metadata" => Some(METADATA_LEVEL),
-        _ => None,
-    }
-}
 
 /// The highest delivery, reminder and call numbers assigned. If these are committed, so are all
 /// lower ones.
@@ -375,7 +348,7 @@ impl SystemState {
     }
 
     /// Encodes the system state for a snapshot.
-    pub(crate) fn pack(&self, with_metadata: bool) -> Result<Vec<Packed>, CodecError> {
+    pub(crate) fn pack(&self) -> Result<Vec<Packed>, CodecError> {
         let Some(parts) = &self.parts else { return Ok(Vec::new()) };
         let Parts { outbox, inbox, reminders, activities, prepared, .. } = &**parts;
         let mut sections = vec![outbox.section(), inbox.section(), reminders.section()];
@@ -388,7 +361,7 @@ impl SystemState {
         let deletion = |LastDeletion { at, marked }| Section::Deletion { at, marked };
         sections.extend(parts.deletion.map(deletion));
         sections.extend(self.clock().map(|clock| Section::Sites { clock: clock.clone() }));
-        sections.extend(with_metadata.then(|| self.metadata_section()).flatten());
+        sections.extend(self.metadata_section());
         let packed = sections.iter().map(|section| {
             let schema = section.schema();
             Ok((schema.name.to_owned(), schema.version, section.encode()?))

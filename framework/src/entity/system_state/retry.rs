@@ -135,7 +135,7 @@ mod tests {
     fn retry_takes_effect_once_even_after_a_snapshot_by_an_earlier_release() {
         let mut state = SystemState::default();
         abandon(&mut state, 7, 1, "rejected", false);
-        let outbox_with_letter = state.pack(true).unwrap().remove(0);
+        let outbox_with_letter = state.pack().unwrap().remove(0);
         let (retry, events) = state.retry(7, false, NOW);
         let new = floor(NOW) + 1;
         assert_eq!(retry, Retry::Queued(new));
@@ -143,7 +143,7 @@ mod tests {
         assert!(state.outbox().unwrap().pending().keys().eq([&new]) && letters(&state).is_empty());
 
         // An earlier release does not remove the dead letter.
-        let mut sections = state.pack(true).unwrap();
+        let mut sections = state.pack().unwrap();
         sections[0] = outbox_with_letter;
         for state in [SystemState::unpack(sections).unwrap(), state] {
             assert!(letters(&state).is_empty());

@@ -166,7 +166,7 @@ fn full() -> SystemState {
 #[test]
 fn system_state_round_trips_through_snapshot() {
     let meta = full();
-    let packed = meta.pack(true).unwrap();
+    let packed = meta.pack().unwrap();
     let back = SystemState::unpack(packed.clone()).unwrap();
     assert_eq!(format!("{back:?}"), format!("{meta:?}"));
     let newer = (String::from("from-the-future"), 1, Bytes::new());
@@ -288,12 +288,12 @@ fn recreated_entity_does_not_reuse_numbers() {
 fn preparation_persists_until_decided() {
     let mut meta = full();
     meta.apply(prepared(), Timestamp(3), &settings());
-    let back = SystemState::unpack(meta.pack(true).unwrap()).unwrap();
+    let back = SystemState::unpack(meta.pack().unwrap()).unwrap();
     assert_eq!(back.held(), Some(&held()));
     meta.apply(Reserved::Decided { number: 6, committed: true }, Timestamp(4), &settings());
     assert!(meta.held().is_some(), "a different preparation was decided");
     meta.apply(Reserved::Decided { number: 7, committed: true }, Timestamp(4), &settings());
     assert_eq!((meta.held(), meta.last_held()), (None, 7));
-    let back = SystemState::unpack(meta.pack(true).unwrap()).unwrap();
+    let back = SystemState::unpack(meta.pack().unwrap()).unwrap();
     assert_eq!((back.held(), back.last_held()), (None, 7), "numbers are never reused");
 }

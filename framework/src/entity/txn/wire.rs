@@ -40,7 +40,7 @@ pub(crate) enum Together {
     /// No command was executed, because of the command at index `part`.
     Stopped { part: u32, reason: Stopped },
     /// No command was executed, because the one at index `part` failed on `node`. The error is an
-    /// encoded `Rejection`. Needs cluster level 8.
+    /// encoded `Rejection`.
     Failed { part: u32, node: u64, rejection: Bytes },
 }
 

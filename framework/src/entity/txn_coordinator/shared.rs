@@ -26,8 +26,6 @@ use crate::{
     },
 };
 
-/// The cluster level from which every member knows shared coordinators.
-pub(crate) const SHARED_LEVEL: u16 = 8;
 /// The character that ends the coordinator's key in a transaction's id. No key can contain it, so
 /// an earlier release keeps the participant locked instead of asking the wrong coordinator.
 pub(super) const SEPARATOR: char = '\t';

@@ -43,7 +43,7 @@ pub(crate) fn announce_if_complete(core: &LinkContext, link: &Arc<Link>) {
     if !core.hub.up(link) {
         return;
     }
-    let compress = core.policy.get().compress && link.version >= ProtocolVersion::V6;
+    let compress = core.policy.get().compress;
     for (class, wire) in [(Priority::Data, data), (Priority::Bulk, bulk)] {
         if let Some(wire) = wire {
             lane::start(link, class, wire, compress);

@@ -294,7 +294,7 @@ mod tests {
     #[tokio::test]
     async fn both_sides_keep_highest_common_version() {
         let (me, peer) = (speaker(Member::new(1, 1)), b"\x04shop\x02\x01\x07\x03");
-        for (highest, agreed) in [(1, ProtocolVersion::V1), (2, ProtocolVersion::V2)] {
+        for (highest, agreed) in [(7, ProtocolVersion::V7), (99, ProtocolVersion::CURRENT)] {
             let dialer =
                 scripted(highest, [(1, &[peer, &[9; 16], &[0, 1]]), (3, &[&[1; 16], &[0]])]);
             let accepted = accept(dialer, &me, &Ones, &|_: &PeerInfo| Ok(())).await;

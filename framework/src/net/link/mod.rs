@@ -140,10 +140,7 @@ pub use traffic::{LinkTraffic, TrafficPeer};
 pub(crate) use validity::expiry_problems;
 pub use validity::{Certificates, Validity};
 
-// Former names.
-#[doc(hidden)]
-#[allow(deprecated, reason = "re-exports the aliases")]
-pub use rejection::{Refusal, Refusals};
+pub(crate) use wire::UPGRADE_PROCEDURE;
 
 use self::{
     core::LinkContext,
@@ -242,13 +239,6 @@ impl Links {
     #[must_use]
     pub fn rejections(&self) -> RejectionCounts {
         self.core.book.counts()
-    }
-
-    /// The former name of [`rejections`](Self::rejections).
-    #[deprecated(note = "renamed to `rejections`")]
-    #[must_use]
-    pub fn refusals(&self) -> RejectionCounts {
-        self.rejections()
     }
 
     /// Returns why the latest attempt to dial an address failed, or `None` if it succeeded or the
@@ -384,7 +374,7 @@ impl Transport for Links {
     }
 
     fn version(&self, peer: Member) -> ProtocolVersion {
-        self.core.link(peer).map_or(ProtocolVersion::V1, |link| link.version)
+        self.core.link(peer).map_or(ProtocolVersion::OLDEST, |link| link.version)
     }
 
     fn phi(&self, peer: Member) -> Option<f64> {

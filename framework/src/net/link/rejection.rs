@@ -51,10 +51,6 @@ pub enum ConnectionRejectReason {
     Other,
 }
 
-// The former name. A deprecated type alias would break `use Refusal::*`.
-#[doc(hidden)]
-pub use ConnectionRejectReason as Refusal;
-
 impl fmt::Display for ConnectionRejectReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -88,10 +84,6 @@ pub struct RejectionCounts {
     /// Connections that peers rejected, with the reasons that they gave.
     pub by_peer: BTreeMap<ConnectionRejectReason, u64>,
 }
-
-/// The former name of [`RejectionCounts`].
-#[deprecated(note = "renamed to `RejectionCounts`")]
-pub type Refusals = RejectionCounts;
 
 /// The rejection detail for a connection from a process to itself.
 pub(crate) const MYSELF: &str = "it is this process";

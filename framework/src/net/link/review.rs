@@ -97,10 +97,9 @@ impl Review {
         Certified::of(Some(&self.proved.theirs)).map(|name| name.uri()).unwrap_or_default()
     }
 
-    /// Sends this side's certificate if it has changed. A peer of the first version never verifies
-    /// a certificate again, and does not need it.
+    /// Sends this side's certificate if it has changed.
     fn present_ours(&mut self, link: &Link, tls: &Tls) {
-        if self.proved.ours == tls.own.cert || link.version < ProtocolVersion::V2 {
+        if self.proved.ours == tls.own.cert {
             return;
         }
         self.proved.ours.clone_from(&tls.own.cert);

@@ -40,6 +40,10 @@ const PREFIX: usize = 15;
 /// The maximum body length of a handshake message.
 pub(crate) const MAX_MESSAGE: usize = 1024;
 
+/// The remedy for two nodes whose releases are too far apart. It fits in a rejection's detail.
+pub(crate) const UPGRADE_PROCEDURE: &str = "to upgrade by more than one release, stop all nodes \
+    and then start each with the new release";
+
 /// An inclusive range of protocol versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Versions {
@@ -49,7 +53,7 @@ pub(crate) struct Versions {
 
 /// The protocol versions that this node supports.
 pub(crate) const SUPPORTED_VERSIONS: Versions =
-    Versions { lowest: ProtocolVersion::V1.0, highest: ProtocolVersion::CURRENT.0 };
+    Versions { lowest: ProtocolVersion::OLDEST.0, highest: ProtocolVersion::CURRENT.0 };
 
 impl Versions {
     /// Returns the highest version that both sides support.
@@ -234,7 +238,7 @@ pub(crate) async fn read_message<S: AsyncRead + Unpin, M: Message>(
     }
     let Some(version) = SUPPORTED_VERSIONS.common(theirs) else {
         let detail = format!(
-            "the peer supports versions {} to {}, and this node {} to {}",
+            "the peer supports versions {} to {}, and this node {} to {}; {UPGRADE_PROCEDURE}",
             theirs.lowest, theirs.highest, SUPPORTED_VERSIONS.lowest, SUPPORTED_VERSIONS.highest
         );
         return Err(Rejection::new(Reason::Version, detail));
@@ -286,10 +290,9 @@ pub(crate) enum Kind {
     Credit,
     /// A heartbeat.
     Beat,
-    /// The sender's new certificate. Only peers of version 2 or later understand it.
+    /// The sender's new certificate.
     Renewal,
-    /// A [compressed piece](super::lane_codec) of a lane's records. Only peers of version 6 or
-    /// later understand it.
+    /// A [compressed piece](super::lane_codec) of a lane's records.
     Compressed,
     /// A kind that a later release added. The record is skipped, and uses no credit.
     Unknown(u8),
@@ -362,20 +365,25 @@ mod tests {
         Hello { speaker, nonce: [9; 16], purpose: Purpose::Session, own_data: true }
     }
 
-    /// Checks that a message is sent with this kind and body, and is read from peers that support
-    /// version 1, versions 1 to 2, or later ones too.
+    /// Checks that a message is sent with this kind and body, and is read only from peers that
+    /// have a version in common with this node.
     async fn check_golden<M: Message + PartialEq + Debug>(message: M, kind: u8, body: &[&[u8]]) {
         let body = body.concat();
-        let golden = |highest| {
-            [&b"DURALINK"[..], &[kind, 1, 0, highest, 0, body.len() as u8, 0], &body].concat()
+        let golden = |lowest, highest| {
+            [&b"DURALINK"[..], &[kind, lowest, 0, highest, 0, body.len() as u8, 0], &body].concat()
         };
         let mut sent = Vec::new();
         send_message(&mut sent, &message).await.ok().unwrap();
-        assert_eq!(sent, golden(7), "{message:?}");
-        for (highest, agreed) in [(1, 1), (2, 2), (3, 3), (4, 4), (5, 5), (6, 6), (7, 7), (9, 7)] {
-            let read = read_message::<_, M>(&mut golden(highest).as_slice()).await.ok().unwrap();
-            assert_eq!((&read.0, read.1), (&message, ProtocolVersion(agreed)));
+        assert_eq!(sent, golden(7, 7), "{message:?}");
+        let read = async |lowest, highest| {
+            read_message::<_, M>(&mut golden(lowest, highest).as_slice()).await
+        };
+        for (lowest, highest) in [(1, 7), (7, 7), (7, 9)] {
+            let (read, version) = read(lowest, highest).await.unwrap();
+            assert_eq!((&read, version), (&message, ProtocolVersion::V7));
         }
+        let refused = read(1, 6).await.unwrap_err();
+        assert!(refused.detail.ends_with(UPGRADE_PROCEDURE) && refused.detail.len() <= 200);
     }
 
     /// Nodes of different releases exchange these messages, so the bodies must never change.
@@ -395,7 +403,7 @@ mod tests {
 
         let mut sent = Vec::new();
         send_rejection(&mut sent, &Rejection::new(Reason::Cluster, "no")).await;
-        assert_eq!(sent, b"DURALINK\x05\x01\x00\x07\x00\x04\x00\x09\x02no");
+        assert_eq!(sent, b"DURALINK\x05\x07\x00\x07\x00\x04\x00\x09\x02no");
     }
 
     #[test]

@@ -53,9 +53,7 @@ use crate::{
         rejection::Rejection,
         settings::EntitySettings,
         state_machine::Rules,
-        system_state::{
-            Origin, WorkItem, activities::ACTIVITY_LEVEL, deletion::DELETION_LEVEL, is_reserved,
-        },
+        system_state::{Origin, WorkItem, is_reserved},
         txn::Settled,
     },
     runtime::{
@@ -243,15 +241,10 @@ impl EntityRegistry {
         let mut rules = Rules::new(entity, shared.limits);
         rules.backlogs = shared.backlogs.clone();
         let node = shared.clone();
-        rules.check_deletion = Box::new(move || node.check_level(DELETION_LEVEL));
-        let node = shared.clone();
         rules.call_key = Box::new(move || {
-            node.check_level(ACTIVITY_LEVEL)?;
             let random = || u128::from(node.env.entropy.next_u64());
-            Ok((random() << 64 | random()).to_be_bytes())
+            (random() << 64 | random()).to_be_bytes()
         });
-        let node = shared.clone();
-        rules.level = Box::new(move || node.level.load(SeqCst));
         let node = shared.clone();
         rules.replica = Box::new(move || node.admission.replica(node.lineage.state().lineage));
         if let Some(shapes) = shared.shapes.get() {

@@ -11,7 +11,7 @@ use crate::{
         context::Context,
         erased::{DynEntity, DynState},
         erased_effect::ErasedEffect,
-        system_state::{Reserved, SystemRequest, SystemState, activities::DETAILS_LEVEL},
+        system_state::{Reserved, SystemRequest, SystemState},
     },
     runtime::{
         actor::work::CallWork,
@@ -39,8 +39,7 @@ pub(super) async fn keep_saving<T>(work: &CallWork, signals: &Signals) -> T {
 /// Stores the checkpoint if it has changed. If that fails, the next attempt gets an earlier one.
 pub(super) async fn save(work: &CallWork, signals: &Signals) {
     let CallWork { mailbox, number, .. } = work;
-    let is_supported = || mailbox.kind.shared.check_level(DETAILS_LEVEL).is_ok();
-    let Some(value) = signals.unsaved().filter(|_| is_supported()) else { return };
+    let Some(value) = signals.unsaved() else { return };
     let command = Save { number: *number, value: Some(value.clone()) };
     match async { offer(&mailbox.kind, &mailbox.id, command, None)?.await }.await {
         Ok(()) => signals.saved(value),

@@ -31,8 +31,6 @@ use crate::{
     },
 };
 
-/// The cluster level from which every member can run actors.
-const LEVEL: u16 = 7;
 /// The default time for which a caller waits.
 pub(super) const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of commands that an actor has not answered. A command counts even after its
@@ -97,8 +95,6 @@ async fn deliver(
     let shard = running.map_or_else(|| shared.map.of(&entity), |it| it.singleton.shard());
     shared.check_accepts(shard)?;
     shared.admission.check_active(shard)?;
-    // The caller retries this error, which also occurs briefly while a member joins.
-    shared.check_level(LEVEL)?;
     let door = host.and_then(|host| host.doors.iter().find(|it| it.layout.name == call.command));
     let unknown = || AskError::unknown_command(KIND, &call.command);
     let (host, door) = host.zip(door).ok_or_else(unknown)?;

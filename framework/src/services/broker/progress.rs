@@ -23,8 +23,6 @@ use crate::{
     support::task::deadline,
 };
 
-/// The cluster level from which every member can receive records.
-const LEVEL: u16 = 9;
 /// The time limit for one command.
 pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of dead letters at which a source stops adding more.
@@ -347,7 +345,6 @@ impl Attached {
         to: &EntityId,
         command: &C,
     ) -> Result<C::Reply, AskError> {
-        self.shared.check_level(LEVEL)?;
         dispatch::ask(&self.shared, to, command, (true, deadline(COMMAND_TIMEOUT))).await
     }
 

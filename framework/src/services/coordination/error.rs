@@ -103,11 +103,4 @@ impl CoordinationError {
             _ => CommitStatus::None,
         }
     }
-
-    /// The former name of [`commit_status`](Self::commit_status).
-    #[deprecated(note = "renamed to `commit_status`")]
-    #[must_use]
-    pub fn effect(&self) -> CommitStatus {
-        self.commit_status()
-    }
 }

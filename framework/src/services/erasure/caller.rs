@@ -48,13 +48,7 @@ pub(super) async fn ask(
     let tries = (true, deadline(timeout));
     let asked = dispatch::ask(shared, &index, &command, tries);
     let reply = shared.map.unless_split(shard, &map, asked).await;
-    match reply.ok_or_else(|| AskError::unavailable(shard, "it was split"))? {
-        Ok(Json(response)) => Ok(response),
-        Err(AskError::UnknownCommand { .. }) => Ok(Response::Unsupported(format!(
-            "the owner of {shard} runs a release without erasure; finish the upgrade"
-        ))),
-        Err(error) => Err(error),
-    }
+    Ok(reply.ok_or_else(|| AskError::unavailable(shard, "it was split"))??.0)
 }
 
 pub(super) fn unexpected(shard: ShardId, response: Response) -> AskError {
@@ -84,9 +78,6 @@ pub(crate) fn erase<'a>(
     entity: &EntityId,
     force: bool,
 ) -> BoxFuture<'a, Result<ErasureStatus, EraseError>> {
-    if let Err(error) = shared.check_tenant(entity) {
-        return std::future::ready(Err(error.into())).boxed();
-    }
     let entity = entity.clone();
     Box::pin(async move {
         let request = Request::Erase { entity: entity.clone(), force };

@@ -63,10 +63,6 @@ pub(crate) struct ErasureService {
 }
 
 impl Service for ErasureService {
-    fn level() -> u16 {
-        4
-    }
-
     fn configure(&mut self, config: &Config) {
         self.settings = Some(config.erasure.clone());
     }

@@ -143,7 +143,7 @@ fn unsupported(service: &Erasures, entity: &EntityId) -> Option<String> {
     } else if shared.router.is_some() && service.cluster.is_none() {
         Some("the node has replicas, but no cluster that lists them".to_owned())
     } else {
-        shared.check_supported::<ErasureService>().err().map(|error| error.to_string())
+        None
     }
 }
 

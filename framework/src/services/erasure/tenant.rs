@@ -13,10 +13,7 @@ use super::{
     model::{EraseError, TenantErasure},
     wire::{Request, Response, Swept},
 };
-use crate::{
-    entity::error::AskError,
-    runtime::node_context::{NodeContext, TENANT_LEVEL},
-};
+use crate::{entity::error::AskError, runtime::node_context::NodeContext};
 
 /// The passes after which a tenant that still has entities counts as in use.
 const MAX_PASSES: usize = 8;
@@ -34,7 +31,6 @@ pub(crate) async fn erase(
         let reason = "the default tenant cannot be erased as a whole".to_owned();
         return Err(EraseError::Unsupported { reason });
     }
-    shared.check_level(TENANT_LEVEL)?;
     let mut all = TenantErasure { erased: 0, is_finished: false, committed: Timestamp(0) };
     for _ in 0..MAX_PASSES {
         let count = shared.map.count();

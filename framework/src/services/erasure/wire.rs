@@ -37,7 +37,7 @@ pub(super) enum Request {
     CleanIndex {
         digests: Vec<[u8; 32]>,
     },
-    /// Erases a tenant's entities among the next ones of the shard. Needs cluster level 5.
+    /// Erases a tenant's entities among the next ones of the shard.
     EraseTenant {
         tenant: Tenant,
         after: Option<EntityId>,

@@ -26,8 +26,6 @@ use crate::{
 
 /// How long a shard has to answer one query, which includes time for an election.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// The cluster level at which every member can replay all that an import may write.
-const IMPORT_LEVEL: u16 = 4;
 /// The limits of one query. Its entities get no commands while it is written.
 const QUERY_BYTES: usize = 4 << 20;
 const QUERY_ENTITIES: usize = 1_024;
@@ -51,7 +49,6 @@ pub(crate) async fn import_batch(
     shared: &Arc<NodeContext>,
     batch: ImportBatch,
 ) -> Result<ImportReport, AskError> {
-    shared.check_level(IMPORT_LEVEL)?;
     let preparer = Preparer::new(shared.clone(), StoredSchemas::of(shared).await?);
     let step = batch.step;
     let shards = shared.map.get();

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     entity::{error::AskError, system_state::is_reserved},
-    runtime::node_context::{NodeContext, TENANT_LEVEL},
+    runtime::node_context::NodeContext,
     services::schemas::StoredSchemas,
 };
 
@@ -86,9 +86,6 @@ pub(crate) async fn export(
 ) -> Result<BoxStream<'static, Result<Bytes, AskError>>, AskError> {
     let schemas = Arc::new(StoredSchemas::of(&shared).await?);
     let tenant = tenant.or_else(|| filter.key.as_ref().map(|_| Tenant::DEFAULT));
-    if tenant.as_ref().is_some_and(|tenant| !tenant.is_default()) {
-        shared.check_level(TENANT_LEVEL)?;
-    }
     filter.kinds.sort();
     filter.kinds.dedup();
     let mut pieces = VecDeque::new();
@@ -136,10 +133,8 @@ impl Exporter {
                 let last = after.as_ref().filter(|it| !is_reserved(it.kind()));
                 let shard = last.map_or(shard, |it| map.of(it));
                 let query = match self.tenant.clone() {
-                    Some(tenant) if self.shared.check_level(TENANT_LEVEL).is_ok() => {
-                        Query::ScanTenant { filter, after, tenant }
-                    }
-                    _ => Query::Scan { filter, after },
+                    Some(tenant) => Query::ScanTenant { filter, after, tenant },
+                    None => Query::Scan { filter, after },
                 };
                 let Some(reply) = ask(&self.shared, (shard, &map), &query, TIMEOUT).await? else {
                     return Ok(Some(Bytes::new()));

@@ -19,7 +19,7 @@ use crate::{
         erased_effect::panic_text,
         error::AskError,
         state_machine::image,
-        system_state::{Reserved, is_reserved, section_level},
+        system_state::{Reserved, is_reserved},
     },
     runtime::{actor::detached, mailbox::EntityRegistry, node_context::NodeContext},
     services::schemas::StoredSchemas,
@@ -46,7 +46,6 @@ impl Preparer {
     pub(super) fn prepare(&mut self, line: &Line<'_>, seq: Seq) -> Result<(Item, Given), String> {
         let kind = self.kind(line.entity.kind())?;
         check_kind(&kind, &line.entity).map_err(|error| error.to_string())?;
-        self.shared.check_tenant(&line.entity).map_err(|error| error.to_string())?;
         let at = line.fields.at_ms()?.map(Timestamp);
         let mut given = Given { seq: line.seq.is_some(), at: at.is_some(), ..Given::default() };
         let place = (seq, at.unwrap_or(self.now));
@@ -114,10 +113,7 @@ impl Preparer {
         let metadata = fields.metadata()?;
         (given.tags, given.metadata) = (tags.is_some(), metadata.is_some());
         if is_reserved(name) {
-            let events = Reserved::decode(name, version, &bytes).map_err(|it| it.to_string())?;
-            if let Some(level) = events.iter().find_map(Reserved::level) {
-                self.shared.check_level(level).map_err(|error| error.to_string())?;
-            }
+            Reserved::decode(name, version, &bytes).map_err(|it| it.to_string())?;
         } else {
             let events = application.decode_event(name, version, &bytes);
             let mut events = events.map_err(|error| error.to_string())?;
@@ -167,10 +163,6 @@ impl Preparer {
         let item = Item { seq, ahead: *ahead, at, version, bytes, event: None };
         let snapshot = item.to_snapshot(entity);
         detached::check(kind, &snapshot).map_err(|why| format!("unusable snapshot: {why}"))?;
-        let sections = image::split(image::generation(&item.bytes).1)?.system;
-        if let Some(level) = sections.iter().filter_map(section_level).max() {
-            self.shared.check_level(level).map_err(|error| error.to_string())?;
-        }
         match (fields.state, self.schemas.state_json(&snapshot)) {
             (Some(json), Ok(state)) if !is_rendering(json, &state) => {
                 return Err(disagreement("state", "snapshot_hex"));

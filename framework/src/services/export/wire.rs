@@ -48,7 +48,7 @@ pub(super) enum Query {
     Write(Vec<Stream>),
     /// An `ImportReport` as JSON.
     Wake(Vec<EntityId>),
-    /// Like `Scan`, for one tenant. Needs cluster level 5.
+    /// Like `Scan`, for one tenant.
     ScanTenant { filter: Filter, after: Option<EntityId>, tenant: Tenant },
 }
 
@@ -210,9 +210,6 @@ pub(super) async fn ask(
         return Ok(None);
     }
     let reason = match error {
-        AskError::UnknownCommand { .. } => {
-            "its owner runs a release without export and import; finish the upgrade".to_owned()
-        }
         AskError::Timeout { .. } | AskError::Lost { .. } => {
             format!("its owner did not reply within {timeout:?}")
         }

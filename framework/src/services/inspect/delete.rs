@@ -17,7 +17,7 @@ use crate::{
     entity::{
         error::AskError,
         event_sourced::EventSourced,
-        system_state::{Reserved, deletion::DELETION_LEVEL, is_reserved},
+        system_state::{Reserved, is_reserved},
     },
     runtime::{
         dispatch,
@@ -49,7 +49,6 @@ pub(super) async fn request(
     entity: &EntityId,
     timeout: Duration,
 ) -> Result<bool, AskError> {
-    shared.check_level(DELETION_LEVEL)?;
     let map = shared.map.get();
     let index = shard_address(&duractor_journal::Tenant::DEFAULT, map.of(entity), &map)?;
     let command = InspectShard { query: Json(Query::Delete { entity: entity.clone() }) };
@@ -73,7 +72,6 @@ pub(super) async fn execute(
     system_commands::announce_removal(&kind, entity, Removal::Deletion).await?;
     match system_commands::delete(&kind, entity, until).await {
         Err(AskError::Quarantined { .. }) if !kind.settings().multi_site => {
-            shared.check_level(DELETION_LEVEL)?;
             // Recovery still finds the pending deliveries if it can read them.
             let event = Reserved::Deleted { settled: true };
             append_to_quarantined(shared, shard, entity, &event).await?;

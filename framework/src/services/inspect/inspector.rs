@@ -20,7 +20,7 @@ use crate::{
     codec::{command::Command, json::Json},
     entity::{
         error::AskError,
-        system_state::{activities::ACTIVITY_LEVEL, is_reserved, retry::Retry},
+        system_state::{is_reserved, retry::Retry},
     },
     runtime::{
         dispatch,
@@ -129,7 +129,6 @@ impl Inspector {
         let limit = if is_reserved(kind) { 0 } else { limit };
         let ask = |address: EntityId, request| -> BoxFuture<'_, _> {
             Box::pin(async move {
-                self.shared.check_tenant(&address)?;
                 let found =
                     dispatch::ask(&self.shared, &address, &request, (true, deadline(TIMEOUT)));
                 found.await.map_err(|it| failed_read(self.shard_of(&address), it))
@@ -250,7 +249,7 @@ impl Inspector {
     /// # Errors
     ///
     /// Fails like a command to the entity, and with [`AskError::UnknownCommand`] if the shard's
-    /// owner has not registered the kind or runs an earlier release. It is safe to repeat.
+    /// owner has not registered the kind . It is safe to repeat.
     pub async fn retry_deliveries(
         &self,
         entity: &EntityId,
@@ -274,7 +273,6 @@ impl Inspector {
         number: u64,
         change: CallChange,
     ) -> Result<bool, AskError> {
-        self.shared.check_tenant(entity)?;
         let query = Query::ChangeCall { entity: entity.clone(), number, change };
         self.ask(self.shard_of(entity), query).await?.parse()
     }
@@ -323,24 +321,7 @@ impl Inspector {
 /// Sending queries.
 impl Inspector {
     pub(super) async fn read(&self, shard: ShardId, query: Query) -> Result<Reply, AskError> {
-        let shared = &*self.shared;
-        let journal = &self.shared.journal;
-        let needs_owner = !matches!(query, Query::Events { .. } | Query::State { .. });
-        let reply = match self.ask(shard, query.clone()).await {
-            // The owner runs an earlier release.
-            Err(AskError::UnknownCommand { .. }) if !needs_owner && journal.has_replica(shard) => {
-                let local = Box::pin(async {
-                    journal.barrier(shard).await.map_err(AskError::journal)?;
-                    owner::answer(shared, shard, query, None).await
-                });
-                let reason = "this node's replica did not catch up in time".to_owned();
-                timeout(TIMEOUT, local)
-                    .await
-                    .unwrap_or(Err(AskError::Unavailable { shard, reason }))
-            }
-            reply => reply,
-        };
-        reply.map_err(|error| failed_read(shard, error))
+        self.ask(shard, query).await.map_err(|error| failed_read(shard, error))
     }
 
     async fn ask(&self, shard: ShardId, query: Query) -> Result<Reply, AskError> {
@@ -348,12 +329,7 @@ impl Inspector {
         | Query::State { entity }
         | Query::Events { entity, .. }
         | Query::Retry { entity, .. } = &query
-        {
-            self.shared.check_tenant(entity)?;
-        }
-        if matches!(query, Query::Calls { .. } | Query::ChangeCall { .. }) {
-            self.shared.check_level(ACTIVITY_LEVEL)?;
-        }
+        {}
         self.send(shard, &InspectShard { query: Json(query) }).await
     }
 
@@ -384,9 +360,6 @@ impl Inspector {
 /// could be unknown.
 fn failed_read(shard: ShardId, error: AskError) -> AskError {
     let reason = match error {
-        AskError::UnknownCommand { .. } => {
-            "its owner runs a release that cannot be inspected; finish the upgrade".to_owned()
-        }
         AskError::Timeout { .. } | AskError::Lost { .. } | AskError::OutcomeUnknown { .. } => {
             format!("its owner did not reply within {TIMEOUT:?}")
         }

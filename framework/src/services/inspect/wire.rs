@@ -47,13 +47,13 @@ pub(super) enum Query {
     Schedules,
     /// `TransactionInfo`s, each with one participant.
     Prepared,
-    /// Whether the entity existed. Needs cluster level 4.
+    /// Whether the entity existed.
     Delete { entity: EntityId },
     /// [`TenantCounts`].
     Tenants { after: Option<EntityId> },
-    /// `Scanned<CallInfo>`. Needs cluster level 7.
+    /// `Scanned<CallInfo>`.
     Calls { from: Cursor, limit: usize },
-    /// Whether the call is pending. Needs cluster level 7.
+    /// Whether the call is pending.
     ChangeCall { entity: EntityId, number: u64, change: CallChange },
 }
 

@@ -112,13 +112,6 @@ impl LeaderError {
         }
     }
 
-    /// The former name of [`commit_status`](Self::commit_status).
-    #[deprecated(note = "renamed to `commit_status`")]
-    #[must_use]
-    pub fn effect(&self) -> CommitStatus {
-        self.commit_status()
-    }
-
     /// Returns whether the error is transient, so that the same call may succeed later, for example
     /// on the next leader. Otherwise retrying is pointless.
     #[must_use]
@@ -133,12 +126,5 @@ impl LeaderError {
             Self::Remote { may_pass: is_transient, .. } => *is_transient,
             _ => false,
         }
-    }
-
-    /// The former name of [`is_transient`](Self::is_transient).
-    #[deprecated(note = "renamed to `is_transient`")]
-    #[must_use]
-    pub fn may_pass(&self) -> bool {
-        self.is_transient()
     }
 }

@@ -138,17 +138,9 @@ pub(super) async fn control(
     shared: &Arc<NodeContext>,
     orders: Vec<Order>,
 ) -> Result<Controls, AskError> {
-    let is_read = orders.is_empty();
-    if !is_read {
-        shared.check_supported::<ProjectionService>()?;
-    }
     let id = EntityId::new(ProjectionControls::KIND, "all")?;
     let tries = (true, deadline(COMMAND_TIMEOUT));
-    let controls = match dispatch::ask(shared, &id, &Control { orders }, tries).await {
-        // The shard's owner runs an older release, so nothing can have been recorded.
-        Err(AskError::UnknownCommand { .. }) if is_read => Controls::default(),
-        reply => reply?,
-    };
+    let controls = dispatch::ask(shared, &id, &Control { orders }, tries).await?;
     shared.observed.readers.adopt(controls.clone());
     Ok(controls)
 }

@@ -47,11 +47,7 @@ impl Session<'_> {
         let Some(id) = self.exceptions_id(self.worker.shard()) else { return Ok(()) };
         let mut handled = self.handled.lock().await;
         let claim = Claim { token: None, may_park: self.may_park() };
-        let mut stored = match ask_queue(self.shared, &id, &claim).await {
-            // The shard's owner runs an older release, so nothing can have been parked.
-            Err(AskError::UnknownCommand { .. }) => Queue::default(),
-            reply => reply?.ok_or(FENCED)?,
-        };
+        let mut stored = ask_queue(self.shared, &id, &claim).await?.ok_or(FENCED)?;
         for (&entity, known) in &handled.exceptions.entries {
             stored.step(&Step::Advance { entity, rest: Some(known.after) });
         }
@@ -97,10 +93,7 @@ impl Session<'_> {
         let names = Names::new(&reader, self.worker.lineage(), resets, own_node(self.shared));
         let queue = queue_of(&names.own, self.worker.shard(), &self.map)?;
         let list = List { entity: None, only_due: false, max: u64::MAX };
-        match ask_queue(self.shared, &queue, &list).await {
-            Err(AskError::UnknownCommand { .. }) => Ok(Vec::new()),
-            reply => reply,
-        }
+        ask_queue(self.shared, &queue, &list).await
     }
 
     /// Stores the exceptions' positions, and removes those that are no longer needed. If another

@@ -312,7 +312,6 @@ impl Projections {
         if found.is_empty() {
             return Err(ProjectionError::Unknown { name: name.to_owned(), version });
         }
-        self.shared.check_supported::<ProjectionService>()?;
         let controls = control(&self.shared, Vec::new()).await?;
         // Another node may still use an older version of a local sink.
         found.retain(|it| version.is_some() || it.is_local || !readers.is_retired(it));

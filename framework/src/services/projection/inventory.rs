@@ -106,9 +106,6 @@ impl Handle<Update> for Inventories {
 }
 
 async fn update(shared: &Arc<NodeContext>, edit: Option<Edit>) -> Result<Vec<Model>, AskError> {
-    if edit.is_some() {
-        shared.check_supported::<ProjectionService>()?;
-    }
     let id = EntityId::new(Inventories::KIND, "all")?;
     dispatch::ask(shared, &id, &Update { edit }, (true, deadline(COMMAND_TIMEOUT))).await
 }
@@ -149,11 +146,7 @@ pub(crate) struct Inventory(Vec<Model>);
 
 impl Inventory {
     pub(crate) async fn read(shared: &Arc<NodeContext>) -> Result<Self, AskError> {
-        match update(shared, None).await {
-            // The shard's owner runs a release without the list.
-            Err(AskError::UnknownCommand { .. }) => Ok(Self(Vec::new())),
-            models => models.map(Self),
-        }
+        update(shared, None).await.map(Self)
     }
 
     /// Names the read models that an erasure does not reach, however long it waits. It has no notice

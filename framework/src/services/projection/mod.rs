@@ -83,11 +83,6 @@ pub(crate) struct ProjectionService {
 }
 
 impl Service for ProjectionService {
-    /// Controls and dead-letter queues need this level. Workers run at any level.
-    fn level() -> u16 {
-        5
-    }
-
     fn configure(&mut self, config: &Config) {
         self.settings = Some(config.projections.clone());
     }

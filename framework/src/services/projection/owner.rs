@@ -60,16 +60,9 @@ pub(super) async fn end_in(
     shared: &Arc<NodeContext>,
     (shard, map): (ShardId, &ShardMap),
 ) -> Result<(Position, Lineage), AskError> {
-    match ask(shared, (shard, map), Request::End).await {
-        Ok(Response::End { position, lineage }) => Ok((position, lineage)),
-        Ok(_) => Err(unexpected(shard)),
-        // The owner runs an older release.
-        Err(AskError::UnknownCommand { .. }) if shared.journal.has_replica(shard) => {
-            shared.journal.barrier(shard).await.map_err(AskError::journal)?;
-            let end = shared.journal.end(shard).await.map_err(AskError::journal)?;
-            Ok((end, shared.current_lineage()))
-        }
-        Err(error) => Err(error),
+    match ask(shared, (shard, map), Request::End).await? {
+        Response::End { position, lineage } => Ok((position, lineage)),
+        _ => Err(unexpected(shard)),
     }
 }
 

@@ -142,10 +142,9 @@ impl<'a> Session<'a> {
         queue_of(&self.names.own, self.worker.shard(), &self.map)
     }
 
-    /// Returns whether failing events may be parked. Older releases would ignore the queue.
+    /// Returns whether failing events may be parked.
     pub(super) fn may_park(&self) -> bool {
         self.plan.on_failure != FailurePolicy::Retry
-            && self.shared.check_supported::<ProjectionService>().is_ok()
     }
 
     /// Reads the dead-letter queue, and records the outcome of an interrupted redelivery.
@@ -156,11 +155,7 @@ impl<'a> Session<'a> {
         }
         let token = Some(self.worker.token()).filter(|_| !self.plan.reader.is_local);
         let claim = Claim { token, may_park: self.may_park() };
-        self.queue = match ask_queue(self.shared, &self.queue_id()?, &claim).await {
-            // The shard's owner runs an older release, so nothing can have been parked.
-            Err(AskError::UnknownCommand { .. }) => Queue::default(),
-            reply => reply?.ok_or(FENCED)?,
-        };
+        self.queue = ask_queue(self.shared, &self.queue_id()?, &claim).await?.ok_or(FENCED)?;
         // Every report from here on must keep the parked events from deletion.
         self.queue_changed();
         if !claim.may_park && self.queue.entries.is_empty() {

@@ -56,26 +56,23 @@ pub(super) async fn due(
     if !is_immediate && !is_newest {
         return std::future::pending().await;
     }
-    let needs_record = !reader.is_local && active != version;
+    if is_immediate || planted!(TakeoverTooEarly) {
+        return;
+    }
     let mut announced = None;
     let mut ends: Option<Vec<Position>> = None;
     loop {
-        if !needs_record || shared.check_supported::<ProjectionService>().is_ok() {
-            if is_immediate || planted!(TakeoverTooEarly) {
-                return;
-            }
-            match (caught_up(shared, cluster, reader).await, announced, &ends) {
-                (None, ..) => {}
-                (Some(_), None, _) => announced = announce(shared, cluster, reader).await,
-                (Some(reports), Some(revision), None) => {
-                    if reports.iter().all(|report| report.revision >= revision) {
-                        ends = ends_of(shared).await;
-                    }
+        match (caught_up(shared, cluster, reader).await, announced, &ends) {
+            (None, ..) => {}
+            (Some(_), None, _) => announced = announce(shared, cluster, reader).await,
+            (Some(reports), Some(revision), None) => {
+                if reports.iter().all(|report| report.revision >= revision) {
+                    ends = ends_of(shared).await;
                 }
-                (Some(reports), Some(_), Some(ends)) => {
-                    if reports.iter().zip(ends).all(|(report, end)| report.reached >= *end) {
-                        return;
-                    }
+            }
+            (Some(reports), Some(_), Some(ends)) => {
+                if reports.iter().zip(ends).all(|(report, end)| report.reached >= *end) {
+                    return;
                 }
             }
         }

@@ -108,7 +108,6 @@ impl Search {
     pub(crate) async fn run_on(self, shared: &Arc<NodeContext>) -> Result<Vec<String>, AskError> {
         let ask = |address: EntityId, request: Keys| -> BoxFuture<'_, _> {
             Box::pin(async move {
-                shared.check_tenant(&address)?;
                 dispatch::ask(shared, &address, &request, (true, deadline(REQUEST_TIMEOUT))).await
             })
         };

@@ -94,13 +94,7 @@ impl Source {
                 }
                 Self::Client(client) => client.ask(&index, request, until).await,
             };
-            reply.map_err(|error| match error {
-                AskError::UnknownCommand { .. } => {
-                    let reason = "its owner runs a release without queries; finish the upgrade";
-                    AskError::unavailable(shard, reason)
-                }
-                error => error,
-            })
+            reply
         })
     }
 }

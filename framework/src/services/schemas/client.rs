@@ -108,11 +108,7 @@ impl ClientShapes {
     pub(crate) async fn fetch(&self, until: Instant) -> Result<(), AskError> {
         let sessions = self.router.sessions();
         let at = Instant::now();
-        let catalog = match self.read(&store::entity(self.shards)?, until).await {
-            // The node runs a release from before shapes were recorded.
-            Err(AskError::UnknownCommand { .. }) => Catalog::default(),
-            events => store::catalog(&events?),
-        };
+        let catalog = store::catalog(&self.read(&store::entity(self.shards)?, until).await?);
         let (passed, unrecorded) = Default::default();
         *lock(&self.known) = Some(Known { catalog, sessions, at, passed, unrecorded });
         Ok(())

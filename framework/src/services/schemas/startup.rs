@@ -256,8 +256,6 @@ impl Recorder {
             match self.record(true).await {
                 Ok(()) => return Ok(()),
                 Err(Failure::Conflict(error)) => return Err(error),
-                // The owner runs a release from before shapes were recorded.
-                Err(Failure::Transient(AskError::UnknownCommand { .. })) => retry.delay = retry.max,
                 Err(Failure::Transient(error)) if retry.delay == retry.max => {
                     tracing::warn!(%error, "cannot record the shapes of this release; will retry");
                 }

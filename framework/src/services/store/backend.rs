@@ -111,7 +111,6 @@ impl Backend for NodeBackend {
     ) -> BoxFuture<'a, Result<Bytes, AskError>> {
         options.metadata.join_current_trace(self.0.tracer.as_ref());
         Box::pin(async move {
-            self.0.check_tenant(target.entity)?;
             dispatch(&self.0, target.entity, call, options, (true, deadline(target.timeout))).await
         })
     }

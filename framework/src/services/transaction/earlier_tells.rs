@@ -26,7 +26,7 @@ use crate::{
     support::task::spawn,
 };
 
-/// The empty command. An earlier release rejects it, and keeps no order between tells either.
+/// The empty command.
 pub(super) struct Follow;
 
 impl SystemCommand for Follow {

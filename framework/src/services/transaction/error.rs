@@ -93,13 +93,6 @@ impl TransactionError {
         }
     }
 
-    /// The former name of [`commit_status`](Self::commit_status).
-    #[deprecated(note = "renamed to `commit_status`")]
-    #[must_use]
-    pub fn effect(&self) -> CommitStatus {
-        self.commit_status()
-    }
-
     /// Converts this error to `OutcomeUnknown`, because an earlier attempt may have committed or
     /// may still be in progress.
     pub(super) fn after_unknown(self, shard: ShardId) -> Self {

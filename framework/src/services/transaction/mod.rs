@@ -151,19 +151,11 @@ pub struct ReplyKey<C> {
     command: PhantomData<fn() -> C>,
 }
 
-/// The former name of [`ReplyKey`].
-#[deprecated(note = "renamed to `ReplyKey`")]
-pub type Ticket<C> = ReplyKey<C>;
-
 /// The replies of a committed transaction.
 #[derive(Debug, Clone)]
 pub struct TransactionReplies {
     replies: Vec<(EntityId, Bytes)>,
 }
-
-/// The former name of [`TransactionReplies`].
-#[deprecated(note = "renamed to `TransactionReplies`")]
-pub type Done = TransactionReplies;
 
 impl TransactionReplies {
     /// Returns the reply to the command identified by `ticket`.
@@ -252,19 +244,6 @@ impl Transaction {
     pub fn without_retries(mut self) -> Self {
         self.plan.once = true;
         self
-    }
-
-    /// A former name of [`without_retries`](Self::without_retries). It sets no request ID.
-    #[deprecated(note = "this only disables retries and sets no request id; use \
-                         `without_retries`, or `request_id` to make retries safe")]
-    pub fn with_generated_request_id(self) -> Self {
-        self.without_retries()
-    }
-
-    /// A former name of [`without_retries`](Self::without_retries).
-    #[deprecated(note = "this only disables retries; renamed to `without_retries`")]
-    pub fn once(self) -> Self {
-        self.without_retries()
     }
 
     /// Executes the transaction, after this node's earlier tells to its entities.

@@ -44,9 +44,6 @@ use crate::{
     support::task::spawn,
 };
 
-/// The cluster level from which every member can decode [`Together::Failed`].
-const FAILED_LEVEL: u16 = 8;
-
 /// The index of the part whose error ended an attempt.
 type FailedPart = Arc<OnceLock<u32>>;
 
@@ -147,7 +144,7 @@ pub(super) fn inbound(shared: Arc<NodeContext>, inbound: InboundCommand) {
         let done = execute(&shared, shared.map.of(&entity), command, options, &failed_part).await;
         let remote = shared.router.as_ref().filter(|_| local.is_none());
         let together = match (done, failed_part.get(), remote) {
-            (Err(error), Some(&part), Some(router)) if shared.check_level(FAILED_LEVEL).is_ok() => {
+            (Err(error), Some(&part), Some(router)) => {
                 let rejection = postcard::to_stdvec(&Rejection::from(&error)).map_err(|_| error)?;
                 Together::Failed { part, node: router.me().to_u64(), rejection: rejection.into() }
             }

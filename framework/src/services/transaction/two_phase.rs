@@ -48,7 +48,7 @@ use crate::{
         txn::{Decide, Part, Prepare, Promise, Stopped, TxId},
         txn_coordinator::{
             Commit, Inspect, Prepared, Verdict, coordinator,
-            shared::{Close, Open, OpenCommit, Refusal, SHARED_LEVEL, is_shared, shared_id},
+            shared::{Close, Open, OpenCommit, Refusal, is_shared, shared_id},
         },
     },
     runtime::{dispatch, node_context::NodeContext},
@@ -80,9 +80,8 @@ pub(super) struct SharedCoordinators {
 /// Returns the identifier of a new attempt, which selects its coordinator.
 fn new_attempt(shared: &NodeContext, first: &EntityId, id: Option<String>) -> TxId {
     let random = shared.env.entropy.next_u64();
-    if id.is_some() || shared.check_level(SHARED_LEVEL).is_err() {
-        let fresh = || format!("{:016x}{random:016x}", shared.env.entropy.next_u64());
-        return TxId { id: id.unwrap_or_else(fresh), attempt: random };
+    if let Some(id) = id {
+        return TxId { id, attempt: random };
     }
     let (map, known) = (shared.map.get(), shared.state::<SharedCoordinators>());
     // On a participant's shard, the coordinator adds no shard that must be available.

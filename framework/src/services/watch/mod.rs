@@ -32,10 +32,6 @@ struct Replayed(AtomicU64);
 pub(super) struct WatchService;
 
 impl Service for WatchService {
-    fn level() -> u16 {
-        7
-    }
-
     fn declare(&self, node: &mut Declarations) {
         node.command(ClientAccess::ApplicationEntities, RateLimit::Exempt, owner::answer);
         node.state(reader::Limits::default());

@@ -41,7 +41,6 @@ pub(super) async fn answer(inbound: Inbound<Read>) -> Result<Reply, AskError> {
     let Inbound { shared, entity, options, command, .. } = inbound;
     let request = command.request.0;
     if request.phase == Phase::Open {
-        shared.check_supported::<WatchService>()?;
         if options.from_client {
             shared.admit_caller(&entity, 1)?;
         }

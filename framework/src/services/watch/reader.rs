@@ -196,10 +196,6 @@ async fn connect(
         let error = match connection.ask(Read { request: Json(request.clone()) }, tries).await {
             Ok(reply) => return Ok(reply),
             Err(error @ AskError::RateLimited { .. }) => return Err(error.into()),
-            Err(AskError::UnknownCommand { .. }) => {
-                let reason = "its owner runs a release without watches; finish the upgrade";
-                AskError::unavailable(shard, reason)
-            }
             Err(error) => error,
         };
         if let Some(closed) = connection.closed_error() {

@@ -9,14 +9,13 @@ use super::{
     committed::on_commit,
     owned::Ownership,
     policy::{Cause, ClosePolicy, Owned, Sweep, WorkId},
-    record::{AMENDED_LEVEL, Record},
+    record::Record,
     requests::{cancel_call, deliver, then},
 };
 use crate::entity::{
     context::Context,
     erased::Events,
     erased_effect::ErasedEffect,
-    error::AskError,
     system_state::{AssignedNumbers, SystemRequest},
 };
 
@@ -39,8 +38,6 @@ pub(super) struct Batch<'a> {
     sweep: Option<Sweep>,
     /// How much more work the batch may sweep.
     room: usize,
-    /// The cluster level that the records need.
-    level: u16,
 }
 
 impl<'a> Batch<'a> {
@@ -55,18 +52,7 @@ impl<'a> Batch<'a> {
             owned: BTreeMap::new(),
             sweep: stored.sweep,
             room: MAX_PER_TURN,
-            level: 0,
         }
-    }
-
-    /// Returns whether every member can read the records of cluster level 9.
-    pub(super) fn is_amended(&self) -> bool {
-        self.context.level >= AMENDED_LEVEL
-    }
-
-    /// Has the command rejected unless every member has this level.
-    pub(super) fn require(&mut self, level: u16) {
-        self.level = self.level.max(level);
     }
 
     /// Adds a request, and returns its number if it is a call or a delivery.
@@ -85,12 +71,9 @@ impl<'a> Batch<'a> {
         self.owned.get(&id).or(self.stored.work.get(&id))
     }
 
-    /// Records work that the run may have to stop, if the cluster's level allows that.
+    /// Records work that the run may have to stop.
     pub(super) fn own(&mut self, id: WorkId, work: Owned) {
-        if work.policy != ClosePolicy::Abandon {
-            self.require(AMENDED_LEVEL);
-        }
-        if self.is_amended() && self.owned(id) != Some(&work) {
+        if self.owned(id) != Some(&work) {
             self.owned.insert(id, work);
         }
     }
@@ -98,7 +81,7 @@ impl<'a> Batch<'a> {
     /// Forgets work that has ended.
     pub(super) fn release(&mut self, id: WorkId) {
         self.owned.remove(&id);
-        if self.stored.work.contains_key(&id) && self.is_amended() {
+        if self.stored.work.contains_key(&id) {
             self.records.push(Record::Released { id });
         }
     }
@@ -149,23 +132,7 @@ impl<'a> Batch<'a> {
         self.sweep = due.next().map(|(from, _)| Sweep { cause, from });
     }
 
-    fn needed_level(&self) -> u16 {
-        let is_amended =
-            self.sweep != self.stored.sweep || self.records.iter().any(Record::is_amended);
-        self.level.max(if is_amended { AMENDED_LEVEL } else { 0 })
-    }
-
-    /// Returns whether every member can read the records.
-    pub(super) fn is_supported(&self) -> bool {
-        self.needed_level() <= self.context.level
-    }
-
     pub(super) fn into_effect(self) -> ErasedEffect {
-        if !self.is_supported() {
-            let error = AskError::needs_level(self.needed_level(), self.context.level);
-            let requests = vec![SystemRequest::Invalid(error)];
-            return ErasedEffect { requests, ..ErasedEffect::default() };
-        }
         let Self { mut records, mut requests, sweep, .. } = self;
         let owned = Vec::from_iter(self.owned);
         records.extend(owned.chunks(MAX_OWNED).map(|work| Record::Owned { work: work.to_vec() }));

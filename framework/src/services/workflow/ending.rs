@@ -79,9 +79,7 @@ pub(super) fn terminate(
     is_tree: bool,
 ) {
     if history.is_running() {
-        if batch.is_amended() {
-            own_steps(&suspended::resume(code, batch.context.id(), history), batch);
-        }
+        own_steps(&suspended::resume(code, batch.context.id(), history), batch);
         batch.records.push(Record::Terminated { reason: reason.to_owned() });
         after_termination((code, history), batch, (by, reason));
     } else if is_tree && history.end.is_some() {

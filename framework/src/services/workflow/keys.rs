@@ -42,8 +42,8 @@ fn hash(parts: &[&[u8]]) -> CallKey {
 }
 
 /// Returns the seed of a run that starts at this time.
-pub(super) fn first_seed(at: Timestamp, is_lasting: bool) -> CallKey {
-    lasting_if(is_lasting, u128::from(at.0).to_be_bytes())
+pub(super) fn first_seed(at: Timestamp) -> CallKey {
+    lasting_if(true, u128::from(at.0).to_be_bytes())
 }
 
 fn lasting_if(is_lasting: bool, mut seed: CallKey) -> CallKey {

@@ -11,7 +11,7 @@ use super::{
     committed::committed,
     ending::{DELETED, ERASED},
     metrics,
-    record::{AMENDED_LEVEL, Record},
+    record::Record,
     runs::{self, RunStatus},
     unfinished::Unfinished,
     waiters::{self, Waiters},
@@ -20,10 +20,7 @@ use crate::{
     Command,
     entity::{
         error::AskError,
-        system_state::{
-            SystemState,
-            activities::{ACTIVITY_LEVEL, PROMISE},
-        },
+        system_state::{SystemState, activities::PROMISE},
     },
     net::framing::short,
     runtime::{
@@ -80,10 +77,6 @@ impl Inspector {
         change: WorkflowChange,
         reason: &str,
     ) -> Result<bool, AskError> {
-        self.shared.check_supported::<WorkflowService>()?;
-        if change == WorkflowChange::TerminateTree {
-            self.shared.check_level(AMENDED_LEVEL)?;
-        }
         let command = Change { change, reason: short(reason) };
         dispatch::ask(&self.shared, entity, &command, (false, deadline(TIMEOUT))).await
     }
@@ -92,10 +85,6 @@ impl Inspector {
 pub(crate) struct WorkflowService;
 
 impl Service for WorkflowService {
-    fn level() -> u16 {
-        ACTIVITY_LEVEL
-    }
-
     fn declare(&self, node: &mut Declarations) {
         node.command(ClientAccess::Denied, RateLimit::Counted, change);
         node.command(ClientAccess::Denied, RateLimit::Counted, runs::list);

@@ -12,10 +12,6 @@ use crate::{
     entity::{activity_result::ActivityFailure, system_state::activities::CallKey},
 };
 
-/// The cluster level from which every member can replay a revised run.
-pub(super) const REVISED_LEVEL: u16 = 8;
-/// The cluster level from which every member can replay the records from [`Record::Queued`] on.
-pub(super) const AMENDED_LEVEL: u16 = 9;
 /// The most bytes in an input, a reply or a progress value. It fits in one event.
 pub(super) const MAX_VALUE_BYTES: usize = 1_000_000;
 
@@ -205,24 +201,6 @@ pub(super) struct Recorded {
 }
 
 impl Record {
-    /// Returns whether the record needs [`AMENDED_LEVEL`].
-    pub(super) fn is_amended(&self) -> bool {
-        matches!(
-            self,
-            Self::Queued {}
-                | Self::Elapsed { .. }
-                | Self::Ordered { .. }
-                | Self::Watched { .. }
-                | Self::CancelledAgain { .. }
-                | Self::SeedKept { .. }
-                | Self::Owned { .. }
-                | Self::Released { .. }
-                | Self::Swept { .. }
-                | Self::Requested { .. }
-                | Self::Replied { .. }
-        )
-    }
-
     /// Returns the name and the value of a signal or an update.
     pub(super) fn signal(&self) -> Option<(&str, Value)> {
         let (name, version, payload, promise) = match self {

@@ -14,7 +14,7 @@ use super::{
     ending,
     history::History,
     policy::WorkId,
-    record::{AMENDED_LEVEL, MAX_VALUE_BYTES, Record, StepError, StepResult},
+    record::{MAX_VALUE_BYTES, Record, StepError, StepResult},
     replay::Code,
     requests,
     steps::{MAX_STEPS, MAX_STEPS_TO_END},
@@ -201,12 +201,6 @@ type Updated<S> = Result<<S as Command>::Reply, UpdateError>;
 
 impl<W: Workflow, S: Command> Handle<Update<S>> for Run<W> {
     fn handle(&self, history: &History, it: Update<S>, cx: &Context) -> Effect<Self, Updated<S>> {
-        if cx.level < AMENDED_LEVEL {
-            return Self::reject(
-                AskError::needs_level(AMENDED_LEVEL, cx.level),
-                Err(UpdateError::Ended),
-            );
-        }
         let mut effect = Self::signal((history, cx), &Signal(it.0), Some(Update::<S>::NAME)).effect;
         let reply = match effect.waiter() {
             Some(_) => ReplySource::Elsewhere,

@@ -15,7 +15,7 @@ use super::{
     keys,
     owned::Ownership,
     policy::{Cause, ClosePolicy, Owned, WorkId},
-    record::{REFUSED, REVISED_LEVEL, Record, Recorded, StepError, StepResult},
+    record::{REFUSED, Record, Recorded, StepError, StepResult},
     replay::{Code, Replay},
     requests::{self, cancel_call, deliver, then},
     steps::{Planned, Room, Work},
@@ -24,7 +24,6 @@ use super::{
 use crate::entity::{
     context::Context,
     erased_effect::ErasedEffect,
-    error::UNKNOWN_LEVEL,
     system_state::{SystemRequest, activities::CallKey},
 };
 
@@ -71,7 +70,7 @@ impl<'a> Turn<'a> {
             turn.restart();
         }
         let ledger = &turn.replay.ledger;
-        if ledger.has_started && !ledger.is_revised && context.level >= REVISED_LEVEL {
+        if ledger.has_started && !ledger.is_revised {
             turn.feed(Record::Revised { seed: None });
         }
         if turn.replay.ledger.is_cancelled {
@@ -93,7 +92,7 @@ impl<'a> Turn<'a> {
             let Some((step, result)) = next.filter(|_| has_room) else { break };
             self.feed(Record::Ended { at, step, result });
         }
-        if self.is_behind() && self.batch.is_amended() {
+        if self.is_behind() {
             self.feed(Record::Elapsed { at, last_step: self.history.last_step });
         }
         let due = self.replay.execution().waits.next_repetition();
@@ -107,7 +106,7 @@ impl<'a> Turn<'a> {
         self.replay.overdue(self.context.now(), self.history.last_step)
     }
 
-    /// Returns whether more deadlines have passed than a turn can handle below cluster level 9.
+    /// Returns whether a deadline has passed that the function has not seen yet.
     pub(super) fn is_behind(&self) -> bool {
         self.overdue().is_some()
     }
@@ -123,14 +122,8 @@ impl<'a> Turn<'a> {
 
     /// Starts the function. A run that is not a child takes its seed from the time.
     pub(super) fn start(&mut self, (version, input): (u16, Bytes), seed: Option<CallKey>) {
-        let (at, level) = (self.context.now(), self.context.level);
-        let own = (level >= REVISED_LEVEL).then(|| keys::first_seed(at, self.batch.is_amended()));
-        match seed.or(own) {
-            Some(seed) => self.feed(Record::Revised { seed: Some(seed) }),
-            // A run without a seed keeps random keys, so only an earlier release justifies one.
-            None if level == UNKNOWN_LEVEL => self.batch.require(REVISED_LEVEL),
-            None => {}
-        }
+        let at = self.context.now();
+        self.feed(Record::Revised { seed: Some(seed.unwrap_or_else(|| keys::first_seed(at))) });
         self.feed(Record::Started { at, version, input });
     }
 
@@ -153,7 +146,7 @@ impl<'a> Turn<'a> {
 
     /// Begins to count how often the function ignores its cancellation.
     fn watch_cancellation(&mut self) {
-        if self.batch.is_amended() && self.replay.execution().waits.ignored.is_none() {
+        if self.replay.execution().waits.ignored.is_none() {
             self.feed(Record::Watched { ignored: 0 });
         }
     }
@@ -240,13 +233,12 @@ impl<'a> Turn<'a> {
         };
         let consumed = mem::take(&mut self.replay.execution().waits.consumed);
         let consumed = consumed.into_iter().map(|(name, count)| (name.to_owned(), count)).collect();
-        let (keys, is_amended) = (&self.replay.ledger.keys, self.batch.is_amended());
-        let kept = keys.kept_seed(self.history.restarts).filter(|_| is_amended);
+        let keys = &self.replay.ledger.keys;
+        let kept = keys.kept_seed(self.history.restarts);
         let seed = kept.unwrap_or_else(|| keys.seed_from(self.key("", 0)));
-        let ignored = self.replay.execution().waits.ignored.filter(|_| is_amended);
+        let ignored = self.replay.execution().waits.ignored;
         self.batch.records.extend(ignored.map(|ignored| Record::Watched { ignored }));
         self.batch.records.extend(kept.map(|_| Record::SeedKept { counts: Vec::new() }));
-        self.batch.require(REVISED_LEVEL);
         self.has_continued = true;
         let (at, version, input) = (self.context.now(), call.version, call.payload);
         self.replace_history(Record::Continued { at, version, input, seed, consumed });
@@ -268,7 +260,7 @@ impl<'a> Turn<'a> {
             self.batch.records.push(Record::Queued {});
         }
         let ties = mem::take(&mut self.replay.execution().ties.new);
-        if !ties.is_empty() && self.batch.is_amended() {
+        if !ties.is_empty() {
             self.batch.records.push(Record::Ordered { ties });
         }
         // Everything else may follow from a step that is still queued.
@@ -279,8 +271,6 @@ impl<'a> Turn<'a> {
             self.chores -= 1;
         }
         let progress = self.replay.execution().progress.take();
-        // An earlier release could not read the record, and would quarantine the run.
-        let progress = progress.filter(|_| self.replay.ledger.is_revised);
         let changed = progress.filter(|json| self.history.progress() != Some(json));
         self.batch.records.extend(changed.map(|json| Record::Progressed { json }));
         self.batch.sweep(|id| self.replay.ledger.step(id).is_some());
@@ -312,9 +302,6 @@ impl<'a> Turn<'a> {
         let Planned { mut what, input, site, work, options } = planned;
         if self.replay.ledger.keys.has_seed() {
             what.digest = input;
-        }
-        if matches!(work, Work::Child(..) | Work::Refused) {
-            self.batch.require(REVISED_LEVEL);
         }
         let owned = |child| Owned { child, policy: options.policy, is_shielded: false };
         let number = match work {
@@ -351,10 +338,7 @@ impl<'a> Turn<'a> {
             Work::Patch(after) => after,
             Work::Refused => REFUSED,
         };
-        let record = match self.replay.ledger.is_revised {
-            true => Record::Taken { step, what, number, input, site },
-            false => Record::Began { step, what, number },
-        };
+        let record = Record::Taken { step, what, number, input, site };
         self.replay.ledger.add(&record);
         self.batch.records.push(record);
     }
@@ -386,7 +370,7 @@ impl<'a> Turn<'a> {
             self.batch.changes_of_calls.extend(self.promise.map(cancel_call));
         } else if is_faulty {
             // The events are kept, and the recovery that follows finds the fault again.
-            if self.replay.ledger.is_revised && self.unhandled > 0 {
+            if self.unhandled > 0 {
                 self.batch.records.push(Record::Stalled { records: self.unhandled as u32 });
             }
             self.batch.request(requests::resume_after(FAULT_DELAY));
@@ -399,11 +383,10 @@ impl<'a> Turn<'a> {
         if let Cow::Borrowed(history) = history
             && !has_ended
             && !is_faulty
-            && batch.is_supported()
         {
             let added = batch.records.iter().filter(|record| !Ownership::is_changed_by(record));
             suspended::suspend(replay, history, added.cloned().collect());
         }
-        ErasedEffect { passivate: is_faulty && batch.is_supported(), ..batch.into_effect() }
+        ErasedEffect { passivate: is_faulty, ..batch.into_effect() }
     }
 }

@@ -11,7 +11,7 @@ use duractor_journal::EntityId;
 use tokio::{sync::watch, time::timeout};
 
 use super::{
-    record::{REVISED_LEVEL, Record},
+    record::Record,
     runs::{self, RunStatus},
 };
 use crate::{
@@ -37,7 +37,6 @@ pub(super) struct Waiters(DashMap<EntityId, watch::Sender<Option<End>>>);
 
 /// Returns the end of a run if that happens soon.
 pub(super) async fn ask(shared: &Arc<NodeContext>, run: &EntityId) -> Option<End> {
-    shared.check_level(REVISED_LEVEL).ok()?;
     tokio::select! {
         biased;
         () = shared.closing() => None,

@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 use duractor_journal::{
     Member, ShardId,
-    transport::{Channel, Priority, ProtocolVersion, SendError},
+    transport::{Channel, Priority, SendError},
 };
 use tokio::{task::yield_now, time::Instant};
 
@@ -78,12 +78,11 @@ impl Router {
     }
 
     fn send_collected(&self, to: Member, mut frames: &[(Bytes, Purpose)]) {
-        let has_batches = self.transport.version(to) >= ProtocolVersion::V6;
         while !frames.is_empty() {
             let mut bytes = 0;
             let fitting = frames.iter().take_while(|(frame, _)| {
                 bytes += frame.len();
-                has_batches && bytes <= MAX_BYTES
+                bytes <= MAX_BYTES
             });
             let (batch, rest) = frames.split_at(fitting.count().max(1));
             frames = rest;
@@ -126,7 +125,7 @@ mod tests {
     };
 
     /// A link that accepts two frames, and records the payload sizes of the commands in each.
-    struct Narrow(ProtocolVersion, Mutex<Vec<Vec<usize>>>);
+    struct Narrow(Mutex<Vec<Vec<usize>>>);
 
     impl MockTransport for Narrow {
         fn send(&self, _: Priority, frame: Bytes) -> Result<(), SendError> {
@@ -135,13 +134,9 @@ mod tests {
                 Ok(Frame::Ask(ask)) => sizes.push(ask.payload.len()),
                 other => panic!("{other:?}"),
             });
-            let mut sent = lock(&self.1);
+            let mut sent = lock(&self.0);
             sent.push(sizes);
             if sent.len() > 2 { Err(SendError::Full) } else { Ok(()) }
-        }
-
-        fn version(&self) -> ProtocolVersion {
-            self.0
         }
     }
 
@@ -149,19 +144,15 @@ mod tests {
     async fn a_burst_shares_frames_in_order_and_learns_of_their_failure() {
         let sizes = [1, 2, 3, 4, MAX_BYTES, 5];
         let batched = vec![vec![1], vec![2], vec![3, 4], vec![MAX_BYTES], vec![5]];
-        let single = sizes.map(|size| vec![size]).to_vec();
-        for (version, frames) in [(ProtocolVersion::V6, batched), (ProtocolVersion::V5, single)] {
-            let link = Wire::new(Narrow(version, Mutex::default()));
-            let (router, until) =
-                (Router::for_test(link.clone()), deadline(Duration::from_secs(1)));
-            let errors =
-                join_all(sizes.map(|it| router.rejection(it, Options::default(), until))).await;
-            assert_eq!(*lock(&link.1), frames);
-            let is_unsent = |error: &AskError| error.commit_status() == CommitStatus::None;
-            assert!(
-                errors[2..].iter().all(is_unsent) && !errors[..2].iter().any(is_unsent),
-                "{errors:?}"
-            );
-        }
+        let link = Wire::new(Narrow(Mutex::default()));
+        let (router, until) = (Router::for_test(link.clone()), deadline(Duration::from_secs(1)));
+        let errors =
+            join_all(sizes.map(|it| router.rejection(it, Options::default(), until))).await;
+        assert_eq!(*lock(&link.0), batched);
+        let is_unsent = |error: &AskError| error.commit_status() == CommitStatus::None;
+        assert!(
+            errors[2..].iter().all(is_unsent) && !errors[..2].iter().any(is_unsent),
+            "{errors:?}"
+        );
     }
 }

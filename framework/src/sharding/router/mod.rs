@@ -42,7 +42,7 @@ use duractor_journal::{
     Ack, CommitStatus, EntityId, Env, Member, RequestId, Seq, ShardId, SharedShardMap, Transport,
     buggify::buggify,
     id::MAX_SHARDS,
-    transport::{Channel, Event, Priority, ProtocolVersion, Receiver, SendError},
+    transport::{Channel, Event, Priority, Receiver, SendError},
 };
 use futures_util::future::BoxFuture;
 use tokio::{
@@ -229,11 +229,6 @@ impl Router {
         self.transport.peers().contains(&member)
     }
 
-    /// Returns whether every connected member understands a protocol version.
-    pub(crate) fn all_peers_have(&self, version: ProtocolVersion) -> bool {
-        self.transport.peers().into_iter().all(|peer| self.transport.version(peer) >= version)
-    }
-
     /// Records a shard's leader.
     pub(crate) fn learn(&self, shard: ShardId, leader: Option<Member>) {
         if let Some(known) = self.leaders.get(usize::from(shard.0)) {
@@ -286,7 +281,7 @@ impl Router {
 
     /// Sends a command to an entity on another node and waits for the result. The reply is encoded
     /// by [`encode_reply`](crate::encode_reply). With `pass_on`, that node relays the command to
-    /// the shard's leader unless it is the leader itself. An older release is not sent the `place`.
+    /// the shard's leader unless it is the leader itself.
     async fn ask(
         self: &Arc<Self>,
         to: Member,
@@ -297,38 +292,14 @@ impl Router {
     ) -> Result<Bytes, AskError> {
         let Outgoing { entity, command, version, payload, options } = outgoing;
         let shard = self.map.of(entity);
-        // A client does not know the cluster level. That release would drop the frame as malformed.
-        if entity.tenant().is_some()
-            && is_client(self.me())
-            && self.transport.version(to) < ProtocolVersion::V2
-            && self.transport.peers().contains(&to)
-        {
-            let reason = format!("node {to} runs a release without tenants; finish the upgrade");
-            return Err(AskError::Unavailable { shard, reason });
-        }
-        let place = place.filter(|_| self.transport.version(to) >= ProtocolVersion::V7);
         if place.is_some_and(|place| place.is_tell) && !self.is_listening(to) {
             return Err(AskError::unavailable(shard, format!("node {to} is starting or stopping")));
         }
         let full = |open: usize| AskError::NodeBusy { open: open as u64 };
         let mut request = self.pending.ask(to, MAX_WAITING).map_err(full)?;
         let left = deadline.saturating_duration_since(Instant::now());
-        let has_metadata =
-            !options.metadata.is_empty() && self.transport.version(to) >= ProtocolVersion::V2;
-        let ack = match options.ack {
-            Ack::Quorum => Ack::Quorum,
-            ack if self.transport.version(to) >= ProtocolVersion::V3 => ack,
-            // A quorum is the stronger guarantee.
-            Ack::Leader => Ack::Quorum,
-            Ack::All => {
-                let reason = format!(
-                    "node {to} is not connected, or its release does not support `Ack::All`"
-                );
-                return Err(AskError::Unavailable { shard, reason });
-            }
-        };
         let ask = Ask {
-            ack,
+            ack: options.ack,
             place,
             id: request.id,
             kind: entity.kind().to_owned(),
@@ -340,7 +311,7 @@ impl Router {
             expected_revision: options.expected_revision.map(|revision| revision.0),
             payload: (*payload).clone(),
             lease_read: options.lease_read,
-            metadata: if has_metadata { options.metadata.clone() } else { Metadata::new() },
+            metadata: options.metadata.clone(),
         };
         let unavailable = |reason: String| AskError::Unavailable { shard, reason };
         let frame = match options.origin.as_deref().and_then(Sender::of) {
@@ -367,14 +338,6 @@ impl Router {
             Err(error) => return Err(unavailable(format!("node {to}: {error}"))),
         }
         match timeout_at(deadline, &mut request.response).await {
-            // That node's release does not support relaying.
-            Ok(Ok(Err(rejection)))
-                if pass_on
-                    && place.is_none()
-                    && rejection.reason::<ErrorDetail>() == Some(ErrorDetail::UnknownCommand) =>
-            {
-                Err(unavailable(format!("node {to} does not support relaying commands")))
-            }
             Ok(Ok(reply)) => {
                 reply.map_err(|rejection| rejection.ask_error(to, entity, command, &self.map.get()))
             }
@@ -675,49 +638,5 @@ mod tests {
         assert!(matches!(error, AskError::Remote { effect: CommitStatus::None, .. }), "{error}");
         let next = RetryState::new(ShardId(0), true).failed(Some(PEER), error);
         assert!(matches!(next, Next::Failed(_)), "{next:?}");
-    }
-
-    /// A link to a peer with this version, which records the kind of each frame.
-    struct Recording(ProtocolVersion, std::sync::Mutex<Vec<u8>>);
-
-    impl MockTransport for Recording {
-        fn send(&self, _: Priority, frame: Bytes) -> Result<(), SendError> {
-            self.1.lock().expect("lock").push(frame[1]);
-            Err(SendError::NotConnected)
-        }
-
-        fn version(&self) -> ProtocolVersion {
-            self.0
-        }
-    }
-
-    #[tokio::test]
-    async fn metadata_is_sent_only_to_peers_that_understand_it() {
-        for (version, kind) in [(ProtocolVersion::V1, 1), (ProtocolVersion::V2, 6)] {
-            let link = Wire::new(Recording(version, Default::default()));
-            let router = Router::for_test(link.clone());
-            let metadata = Metadata::new().with("k", "v").expect("valid");
-            router.rejection(0, Options { metadata, ..Options::default() }, Instant::now()).await;
-            assert_eq!(*link.1.lock().expect("lock"), [kind]);
-        }
-    }
-
-    #[tokio::test]
-    async fn acknowledgement_mode_is_never_weakened_for_an_older_peer() {
-        let (old, new) = (ProtocolVersion::V2, ProtocolVersion::V3);
-        let cases: [(_, _, &[u8]); 4] = [
-            (new, Ack::Leader, &[7]),
-            (new, Ack::All, &[8]),
-            (old, Ack::Leader, &[1]),
-            (old, Ack::All, &[]),
-        ];
-        for (version, ack, kinds) in cases {
-            let link = Wire::new(Recording(version, Default::default()));
-            let router = Router::for_test(link.clone());
-            let options = Options { ack, ..Options::default() };
-            let error = router.rejection(0, options, Instant::now()).await;
-            assert_eq!(error.commit_status(), CommitStatus::None);
-            assert_eq!(*link.1.lock().expect("lock"), kinds);
-        }
     }
 }

@@ -72,8 +72,7 @@ impl Router {
     /// those that they sent.
     pub(crate) async fn leave(self: &Arc<Self>) {
         self.presence.is_leaving.store(true, SeqCst);
-        let mut peers: Vec<_> = lock(&self.presence.peers).keys().copied().collect();
-        peers.retain(|peer| self.transport.version(*peer) >= ProtocolVersion::V7);
+        let peers: Vec<_> = lock(&self.presence.peers).keys().copied().collect();
         join_all(peers.into_iter().map(|peer| timeout(LEAVE_TIMEOUT, self.take_leave(peer)))).await;
     }
 

@@ -99,15 +99,14 @@ mod tests {
         sharding::router::{Outgoing, wire::Frame},
     };
 
-    /// A mock link to a node of an older release, which knows neither the relay prefix nor the
-    /// command.
+    /// A mock link to a node that rejects every command.
     #[derive(Default)]
-    struct Older {
+    struct Rejecting {
         receiver: OnceLock<Arc<dyn Receiver>>,
         received: Mutex<Vec<String>>,
     }
 
-    impl MockTransport for Older {
+    impl MockTransport for Rejecting {
         fn send(&self, _: Priority, frame: Bytes) -> Result<(), SendError> {
             let Ok(Frame::Ask(ask)) = Frame::decode(&frame) else { panic!("{frame:?}") };
             self.received.lock().expect("lock").push(ask.command.clone());
@@ -125,26 +124,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn older_release_rejects_relay_request() {
-        let older = Wire::new(Older::default());
-        let router = Router::for_test(older.clone());
+    async fn relayed_command_has_a_prefix() {
+        let link = Wire::new(Rejecting::default());
+        let router = Router::for_test(link.clone());
         let entity = EntityId::new("order", "1").expect("valid");
         let (payload, options) = (Bytes::new(), Options::default());
         let (entity, payload, options) = (&entity, &payload, &options);
         let outgoing = Outgoing { entity, command: "Pay", version: 1, payload, options };
         let until = Instant::now() + Duration::from_secs(60);
-        let error = router
-            .ask(PEER, &outgoing, true, None, until)
-            .await
-            .expect_err("the command is not relayed");
-        assert!(
-            matches!(error, AskError::Unavailable { .. }),
-            "expected a retryable error: {error}"
-        );
-        let error = router.ask(PEER, &outgoing, false, None, until).await.expect_err("unknown");
-        assert!(matches!(error, AskError::UnknownCommand { .. }), "{error}");
+        for pass_on in [true, false] {
+            router.ask(PEER, &outgoing, pass_on, None, until).await.expect_err("unknown");
+        }
         // These wire names must never change.
-        let mut received = older.received.lock().expect("lock").clone();
+        let mut received = link.received.lock().expect("lock").clone();
         assert_eq!(received, ["duractor.pass-on:Pay", "Pay"]);
         assert!(unmark(&mut received[0]) && !unmark(&mut received[1]));
         assert_eq!(received, ["Pay", "Pay"]);

@@ -25,13 +25,13 @@ use crate::{
 
 const VERSION: u8 = 1;
 /// The kind of a frame that has a command's metadata, followed by the command's own kind and
-/// fields. Needs protocol version 2.
+/// fields.
 const WITH_METADATA: u8 = 6;
 /// The kinds of a frame that has the acknowledgement mode `Leader` or `All`, followed by the
-/// command's own kind and fields. They need protocol version 3.
+/// command's own kind and fields.
 const ACK_LEADER: u8 = 7;
 const ACK_ALL: u8 = 8;
-/// The kind of a frame that has other frames, each after its length. Needs protocol version 6.
+/// The kind of a frame that has other frames, each after its length.
 const BATCH: u8 = 9;
 /// The kind of a frame that has a command's [`Place`], followed by the command's own frame. It and
 /// the later kinds need protocol version 7.

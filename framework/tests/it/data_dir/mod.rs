@@ -1,6 +1,5 @@
 //! Tests of the checks that protect a data directory from an operator's mistakes.
 
-mod downgrade;
 mod environment;
 mod old_copy;
 mod snapshot_file;

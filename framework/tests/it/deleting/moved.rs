@@ -48,7 +48,6 @@ mod slow {
         let (kept, deleted) = (in_shard.next().unwrap(), in_shard.next().unwrap());
         kept.ask(Add(5)).await.unwrap();
         deleted.ask(Add(7)).await.unwrap();
-        until("the level is known", async || first.check_level(4).is_ok()).await;
         let close = async || deleted.ask(Close(0)).request_id(request("close")).await;
         assert_eq!(close().await.unwrap(), 7);
         assert!(has_marker(&dir.path().join("1")));

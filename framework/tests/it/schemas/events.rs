@@ -15,7 +15,7 @@ release!(moved, Moved = Moved { from: "ann".into(), to: "bob".into() };
 release!(renamed, Moved = Moved { source: "x".into(), destination: "y".into() };
     #[derive(Event, Debug)] pub struct Moved { source: String, destination: String });
 release!(serde_renamed, Moved = Moved { source: "x".into(), destination: "y".into() };
-#[derive(Event, Serialize, Debug)] #[allow(deprecated)]
+#[derive(Event, Serialize, Debug)] #[allow(unused_must_use)]
 pub struct Moved {
     #[serde(rename = "from")] source: String,
     #[serde(rename = "to")] destination: String,

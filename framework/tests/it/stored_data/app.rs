@@ -67,7 +67,7 @@ pub(super) enum Mode {
 pub(super) struct App {
     mode: Mode,
     pub(super) env: Env,
-    network: MemoryNetwork,
+    pub(super) network: MemoryNetwork,
     activity: mpsc::UnboundedSender<Activity>,
 }
 

@@ -6,6 +6,7 @@ mod app;
 mod archive;
 mod coordinators;
 mod growing;
+mod old_peers;
 mod pairs;
 mod sources;
 mod split;
@@ -45,11 +46,15 @@ struct Release {
 const B8B50E1: Release =
     Release { fixture: include_bytes!("b8b50e1.bin"), kept_states: &[], has_digests: false };
 const LAST_STATE: &[Seq] = &[Seq(INCREMENTS)];
-const RELEASES: [Release; 4] = [
+const BEFORE_LAST: Release = Release { fixture: include_bytes!("98f1b5a0.bin"), ..LAST };
+const LAST: Release =
+    Release { fixture: include_bytes!("32276f8a.bin"), kept_states: LAST_STATE, has_digests: true };
+const RELEASES: [Release; 5] = [
     B8B50E1,
     Release { fixture: include_bytes!("9d77486b.bin"), kept_states: LAST_STATE, ..B8B50E1 },
     Release { fixture: include_bytes!("8e684baf.bin"), kept_states: LAST_STATE, ..B8B50E1 },
-    Release { fixture: include_bytes!("98f1b5a0.bin"), kept_states: LAST_STATE, has_digests: true },
+    BEFORE_LAST,
+    LAST,
 ];
 
 #[tokio::test]
@@ -74,6 +79,11 @@ async fn check_standalone(release: &Release) {
     let node = app.node(&dir).start().await.unwrap();
     check_contents(std::slice::from_ref(&node), &mut activity, release).await;
     node.shutdown().await;
+    assert_eq!(
+        fs::read(dir.join("log/META")).unwrap()[8],
+        3,
+        "the first release could open the log"
+    );
 }
 
 async fn check_cluster(release: &Release) {

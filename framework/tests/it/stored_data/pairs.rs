@@ -21,7 +21,6 @@ use super::{
     app::{Account, App, Deposit, Deposited, Mode, TIMEOUT, request_id},
     archive, member_dir, shut_down, until,
 };
-use crate::tell_order::ToOlder;
 
 /// A witness with a file for each version. The golden files of `duractor-backup` pin its objects.
 struct Versions(PathBuf);
@@ -152,36 +151,6 @@ async fn check_claim(fixture: &[u8], identity_format: u32) {
     let nodes = [first, pair.start(2).await];
     until_protected(&nodes).await;
     assert_has_deposits(&nodes[1], 3).await;
-    shut_down(&nodes).await;
-}
-
-/// Connects a node whose peer seems to run the previous release.
-struct BesideOlder(Arc<dyn Connect>);
-
-impl Connect for BesideOlder {
-    fn connect(&self, me: Member) -> BoxFuture<'_, Result<Arc<dyn Transport>, ClusterError>> {
-        Box::pin(async move { Ok(Arc::new(ToOlder(self.0.connect(me).await?)) as _) })
-    }
-
-    fn disconnect(&self) -> BoxFuture<'_, ()> {
-        self.0.disconnect()
-    }
-}
-
-#[tokio::test]
-async fn peer_of_an_earlier_release_is_reported_as_a_risk_to_the_witness() {
-    let root = tempfile::tempdir().unwrap();
-    let configure = |parts: &mut ClusterComponents, root: &Path| {
-        (Pair::with_witness(root, Mode::Write).configure)(parts, root);
-        parts.connect = Arc::new(BesideOlder(parts.connect.clone()));
-    };
-    let pair = Pair { configure, ..Pair::with_witness(root.path(), Mode::Write) };
-    let nodes = [pair.start(1).await, pair.start(2).await];
-    let problems = || nodes[0].cluster().unwrap().status().problems.join("\n");
-    until("the risk is reported", async || {
-        problems().contains("runs an earlier release, so a restore of the witness")
-    })
-    .await;
     shut_down(&nodes).await;
 }
 

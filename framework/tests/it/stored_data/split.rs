@@ -26,12 +26,6 @@ async fn start(app: &App, root: &Path) -> Vec<Node> {
 async fn split_released(root: &Path) {
     let (app, _activity) = App::new(Mode::Write);
     let nodes = start(&app, root).await;
-    let is_upgraded = async {
-        while nodes.iter().any(|node| node.check_level(6).is_err()) {
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(TIMEOUT, is_upgraded).await.unwrap();
     for shard in [0, 1, 0, 1, 2, 3] {
         nodes[0].cluster().unwrap().split(ShardId(shard), "a test").await.unwrap();
     }

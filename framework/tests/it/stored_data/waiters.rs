@@ -6,11 +6,16 @@ use std::{fs, future::pending, path::Path};
 use duractor::{
     Metadata, RequestId,
     activity::{ActivityError, ActivitySettings, Attempt, Finished, Resumed},
+    cluster::Cluster,
     prelude::*,
 };
-use futures_util::future::{Either, ready};
+use futures_util::future::{Either, join_all, ready};
 
-use super::{app::TIMEOUT, archive, until};
+use super::{
+    B8B50E1,
+    app::{App, Mode, TIMEOUT},
+    archive, member_dir, shut_down, unpack_fixture, until,
+};
 
 /// The first account waits in a snapshot, and the second in its events.
 const KEYS: [&str; 2] = ["snapshot", "events"];
@@ -125,4 +130,24 @@ async fn retry_gets_the_reply_of_a_stored_wait() {
         assert_eq!(withdraw(&node, fee).await.unwrap(), 50 + fee as u64);
     }
     node.shutdown().await;
+}
+
+/// The member that is down never reports a later level than the one that is stored.
+#[tokio::test]
+async fn command_waits_in_a_cluster_of_level_2_with_one_member_down() {
+    let (root, (app, _activity)) = (unpack_fixture(&B8B50E1), App::new(Mode::Read));
+    let start = async |number| {
+        let dir = member_dir(root.path(), number);
+        let cluster = Cluster::start_with(app.member(&dir, number)).await.unwrap();
+        cluster.wait_ready(TIMEOUT).await.unwrap();
+        let clear = |_: Clear, _: Attempt| ready(Ok::<_, ActivityError>(()));
+        let node = app.node(&dir).register(Teller).activity(ActivitySettings::default(), clear);
+        node.cluster(&cluster).start().await.unwrap()
+    };
+    let nodes = join_all([1, 2].map(start)).await;
+    assert_eq!(withdraw(&nodes[1], 1).await.unwrap(), 51);
+    let state = nodes[0].cluster().unwrap().state();
+    assert_eq!(state.members[&duractor::cluster::Member::new(3, 1)].level, 2);
+    nodes[0].check_level(9).unwrap();
+    shut_down(&nodes).await;
 }

@@ -72,9 +72,10 @@ const LEVEL_8_RUNS: Runs = &[
 type Runs = &'static [(&'static str, &'static str)];
 
 /// Each fixture, and the runs that it has besides [`RUNS`].
-const RELEASES: [(&[u8], Runs); 2] = [
+const RELEASES: [(&[u8], Runs); 3] = [
     (include_bytes!("8e684baf-work.bin"), &[]),
     (include_bytes!("98f1b5a0-work.bin"), LEVEL_8_RUNS),
+    (include_bytes!("32276f8a-work.bin"), LEVEL_8_RUNS),
 ];
 
 /// A run whose history does not match the code, one that an operator ended, and one that has only

@@ -27,7 +27,7 @@ pub(crate) trait Splits {
     /// Returns all splits, oldest first.
     fn splits(&self) -> Reply<'_, Vec<SplitRow>>;
 
-    /// Locks out the releases that do not know splits. Fails while one of their nodes is live.
+    /// Raises the schema to version 3. Fails while a node that cannot read that is live.
     fn upgrade(&self) -> Reply<'_, ()>;
 
     /// Commits a split if the caller has the parent's lease and epoch, and returns whether it did.

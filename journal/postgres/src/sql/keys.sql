@@ -32,7 +32,7 @@ BEGIN
         SELECT node INTO older FROM $s.nodes
             WHERE capable_session IS DISTINCT FROM session AND expires_at > clock_timestamp();
         IF FOUND THEN
-            RAISE 'node % runs an older release; upgrade it first', older;
+            RAISE 'node % runs an older release; stop all nodes, and then start each with the new release', older;
         END IF;
         DELETE FROM $s.nodes WHERE capable_session IS DISTINCT FROM session;
         INSERT INTO $s.migrations VALUES (3, now()) ON CONFLICT DO NOTHING;

@@ -5,7 +5,7 @@ use crate::database::{Cluster, Failure, RestoreRow, Use};
 
 /// Version 1 of the schema. A released script never changes.
 const VERSION_1: &str = include_str!("1.sql");
-/// The scripts that releases of version 1 ignore, each after the name of a table that it creates.
+/// The later scripts, each after the name of a table that it creates.
 const ADDITIONS: &[(&str, &str)] = &[
     ("history", include_str!("history.sql")),
     ("data_keys", include_str!("keys.sql")),
@@ -16,8 +16,7 @@ const ADDITIONS: &[(&str, &str)] = &[
 const HOSTED: &str = include_str!("hosted.sql");
 /// Changes only settings, and only if the node's role owns the functions.
 const NO_JIT: &str = include_str!("no_jit.sql");
-/// All versions have the same tables. The version rises only once they have data that older
-/// releases would misread: to 2 with a lineage, and to 3 with encryption, a split or a restore.
+/// Every start raises the schema to this version, which locks out the releases of versions 1 and 2.
 const NEWEST_VERSION: i32 = 3;
 /// The key of the advisory lock under which nodes migrate.
 const LOCK: i64 = i64::from_be_bytes(*b"duractor");

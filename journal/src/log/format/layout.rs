@@ -24,7 +24,7 @@
 //!  | magic   | version | kind| first| last | gener. | enc.| salt | log id  |  0  | crc |
 //! ```
 //! An unencrypted, uncompressed file has version 2, a tiered file version 4, and any other version
-//! 3. `META` has version 2 until the log stores [later data](super::later_data).
+//! 3. `META` has version 3, to which version 2 is raised when the log is opened for writing.
 
 use std::{
     io,
@@ -49,8 +49,8 @@ pub(crate) const SYNC_BYTES: u64 = 1 << 20;
 pub(crate) const FORMAT_VERSION: u32 = 4;
 /// The first released format version. It and all later ones are read.
 const OLDEST_VERSION: u32 = 2;
-/// The version of `META` in a log with later data. Every release after 0.1.0 reads it.
-const RAISED_VERSION: u32 = 3;
+/// The version of `META`. The first release, which would misread much of today's data, rejects it.
+const META_VERSION: u32 = 3;
 const MAGIC: &[u8; 8] = b"DURALOG\n";
 
 /// The type of a log file.
@@ -105,16 +105,12 @@ impl FileHeader {
     }
 
     pub(crate) fn to_bytes_as(self, encoding: Encoding) -> [u8; FILE_HEADER_BYTES as usize] {
-        // Earlier releases must still read the files that use nothing new.
         let version = match (self.kind, encoding) {
+            (FileKind::Meta, _) => META_VERSION,
             (FileKind::Tiered, _) => FORMAT_VERSION,
             (_, Encoding::Plain) => OLDEST_VERSION,
             _ => 3,
         };
-        self.encode(version, encoding)
-    }
-
-    fn encode(self, version: u32, encoding: Encoding) -> [u8; FILE_HEADER_BYTES as usize] {
         let mut bytes = [0; FILE_HEADER_BYTES as usize];
         bytes[..8].copy_from_slice(MAGIC);
         bytes[8..12].copy_from_slice(&version.to_le_bytes());
@@ -331,31 +327,25 @@ impl Meta {
         }
     }
 
-    /// Returns whether `META`, which must have been verified, has a version that 0.1.0 rejects.
-    pub(crate) fn is_raised(disk: &dyn Disk, dir: &Path) -> Result<bool, JournalError> {
-        let path = Meta::path(dir);
-        let mut version = [0; 4];
-        let read = disk.open(&path).and_then(|file| file.read_exact_at(8, &mut version));
-        read.map_err(|error| JournalError::read(&path, &error))?;
-        Ok(u32::from_le_bytes(version) > OLDEST_VERSION)
-    }
-
-    /// Replaces `META` with one that has such a version.
-    pub(crate) fn raise(self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-        let bytes = self.header().encode(RAISED_VERSION, Encoding::Plain);
-        let write = |file: std::sync::Arc<dyn DiskFile>| {
-            file.write_at(0, &bytes)?;
-            file.sync_data()
+    /// Raises the version of `META`, which must have been verified, if the file has an older one.
+    pub(crate) fn upgrade(self, disk: &dyn Disk, dir: &Path) -> Result<(), JournalError> {
+        let (path, bytes) = (Meta::path(dir), self.header().to_bytes());
+        let upgrade = || {
+            if read_small(disk, &path)? == bytes {
+                return Ok(());
+            }
+            let write = |file: std::sync::Arc<dyn DiskFile>| {
+                file.write_at(0, &bytes)?;
+                file.sync_data()
+            };
+            let temporary = dir.join("META.tmp");
+            match disk.create(&temporary).and_then(write) {
+                Ok(()) => disk.rename(&temporary, &path).and_then(|()| disk.sync_dir(dir)),
+                // A log must open on a full disk. The header lies within one sector.
+                Err(_) => disk.open(&path).and_then(write),
+            }
         };
-        let path = Meta::path(dir);
-        let temporary = dir.join("META.raised.tmp");
-        // A failed attempt may have left this file, and creating it again would fail.
-        let _ = disk.remove(&temporary);
-        match disk.create(&temporary).and_then(write) {
-            Ok(()) => disk.rename(&temporary, &path).and_then(|()| disk.sync_dir(dir)),
-            // Deleting data must work on a full disk. The header lies within one sector.
-            Err(_) => disk.open(&path).and_then(write),
-        }
+        upgrade().map_err(|error| JournalError::io("updating", &path, &error))
     }
 }
 

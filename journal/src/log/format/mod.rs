@@ -7,7 +7,6 @@ pub(crate) mod entry;
 pub(crate) mod frame;
 pub(crate) mod framing;
 pub(crate) mod label;
-pub(crate) mod later_data;
 pub(crate) mod layout;
 pub(crate) mod markers;
 pub(crate) mod origin;

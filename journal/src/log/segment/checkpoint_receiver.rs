@@ -37,7 +37,6 @@ use crate::{
         codec::BatchHead,
         entry::LogId,
         frame::{HEADER_BYTES, Header, Kind},
-        later_data::{is_later_batch, is_later_term},
         layout::{Encoding, FileHeader, FileKind, sealed_name},
     },
     shard_map::ShardMap,
@@ -76,7 +75,6 @@ pub(crate) struct CheckpointReceiver {
     /// The end of a gap in the current entity's events. Its deletion point must turn out to cover
     /// the gap.
     missing_to: Seq,
-    has_later_data: bool,
 }
 
 impl CheckpointReceiver {
@@ -120,7 +118,6 @@ impl CheckpointReceiver {
             frame: Vec::new(),
             last_seq: Seq::ZERO,
             missing_to: Seq::ZERO,
-            has_later_data: is_later_term(at.term),
             destination,
         })
     }
@@ -178,7 +175,6 @@ impl CheckpointReceiver {
                     return Err(damaged("a batch has a later epoch than the checkpoint"));
                 }
                 self.check_batch(&head, position)?;
-                self.has_later_data = self.has_later_data || is_later_batch(payload);
                 self.frame.clear();
                 self.frame.resize(HEADER_BYTES, 0);
                 self.frame.extend_from_slice(payload);
@@ -312,7 +308,6 @@ impl CheckpointReceiver {
             cut,
             membership,
             base,
-            has_later_data: self.has_later_data,
             header,
             encoding,
             keyring,
@@ -331,8 +326,6 @@ pub(crate) struct Staged {
     pub cut: Cut,
     pub membership: Option<(LogId, Bytes)>,
     pub base: Base,
-    /// See [`later_data`](crate::log::format::later_data).
-    pub has_later_data: bool,
     header: FileHeader,
     encoding: Encoding,
     keyring: Option<Keyring>,

@@ -9,7 +9,6 @@ pub(crate) mod group_state;
 pub(crate) mod open;
 pub(crate) mod options;
 pub(crate) mod purge_work;
-mod raised_format;
 pub(crate) mod recover;
 pub(crate) mod recovery_flag;
 pub(crate) mod shared;

@@ -156,8 +156,6 @@ pub(crate) struct LogContext {
     pub ended: Notify,
     /// Set while sealing is failing or blocked, so that appends do not wait for it.
     pub sealing_stalled: AtomicBool,
-    /// Whether `META` has the version that release 0.1.0 rejects.
-    pub(super) format_raised: AtomicBool,
 }
 
 /// Preallocated disk space available to the log.
@@ -231,7 +229,6 @@ impl LogContext {
             sealed_one: Notify::new(),
             ended: Notify::new(),
             sealing_stalled: AtomicBool::new(false),
-            format_raised: AtomicBool::new(false),
         }
     }
 

@@ -63,9 +63,7 @@ use crate::{
         node_log::NodeLog,
         tests::env,
     },
-    transport::{
-        Channel, Event, Member, Priority, ProtocolVersion, Receiver, SendError, Transport,
-    },
+    transport::{Channel, Event, Member, Priority, Receiver, SendError, Transport},
 };
 
 /// A network that delivers everything immediately, unless the link is cut.
@@ -79,8 +77,6 @@ struct Net {
     full: Mutex<bool>,
     /// Whether append responses are dropped.
     drop_append_responses: Mutex<bool>,
-    /// Whether sessions use the first protocol version.
-    v1: Mutex<bool>,
 }
 
 impl Net {
@@ -104,13 +100,6 @@ struct TestTransport {
 }
 
 impl Transport for TestTransport {
-    fn version(&self, _: Member) -> ProtocolVersion {
-        match *lock(&self.net.v1) {
-            true => ProtocolVersion::V1,
-            false => ProtocolVersion::CURRENT,
-        }
-    }
-
     fn me(&self) -> Member {
         self.me
     }

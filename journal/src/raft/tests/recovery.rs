@@ -175,7 +175,6 @@ async fn damaged_write_survives_without_a_mark() {
     ];
     for (n, damage) in (0..).zip(damages) {
         let mut nodes = Nodes::with_write_on_two(1 + n % 2, Duration::ZERO).await;
-        *lock(&nodes.net.v1) = n >= 3;
         damage(&nodes.disks[&1]);
         nodes.start(1).await;
         nodes.start(3).await;
@@ -203,22 +202,14 @@ async fn doubt_survives_kills_and_graceful_shutdowns() {
 
 #[tokio::test(start_paused = true)]
 async fn group_with_torn_tails_everywhere_recovers_unattended() {
-    for v1 in [false, true] {
-        let mut nodes = Nodes::with_write_on_two(1, Duration::ZERO).await;
-        *lock(&nodes.net.v1) = v1;
-        flip_write(&nodes.disks[&1]);
-        tear(&nodes.disks[&2]);
-        tear(&nodes.disks[&3]);
-        lock(&nodes.net.sent).clear();
-        for n in 1..=3 {
-            nodes.start(n).await;
-        }
-        nodes.expect(&["a", "b"]).await;
-        let is_new = |(_, header, body): (_, wire::Header, Bytes)| {
-            header.kind == Kind::Call && matches!(Call::decode(&body), Some(Call::LogEnd))
-        };
-        assert_eq!(nodes.net.take_sent().any(is_new), !v1);
+    let mut nodes = Nodes::with_write_on_two(1, Duration::ZERO).await;
+    flip_write(&nodes.disks[&1]);
+    tear(&nodes.disks[&2]);
+    tear(&nodes.disks[&3]);
+    for n in 1..=3 {
+        nodes.start(n).await;
     }
+    nodes.expect(&["a", "b"]).await;
 }
 
 #[tokio::test(start_paused = true)]

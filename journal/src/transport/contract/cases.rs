@@ -328,17 +328,13 @@ pub async fn a_peer_is_reached_when_it_comes(provider: &impl Provider) {
     one.received.frames(1).await;
 }
 
-// Former names.
-#[doc(hidden)]
-pub use self::new_receiver_learns_of_connected_peers as a_new_receiver_is_told_who_is_up;
-
 /// Both sides report the same supported protocol version, from the `Up` event on.
 pub async fn version_is_agreed_before_up(provider: &impl Provider) {
     let (one, two) = (provider.start(1).await, provider.start(2).await);
     let (at_one, at_two) = (VersionAtUp::listen(&one), VersionAtUp::listen(&two));
     one.reach(&provider.address(2));
     let version = at_one.get().await;
-    assert!((ProtocolVersion::V1..=ProtocolVersion::CURRENT).contains(&version), "{version:?}");
+    assert!((ProtocolVersion::OLDEST..=ProtocolVersion::CURRENT).contains(&version), "{version:?}");
     assert_eq!(at_two.get().await, version, "the two sides disagree");
     let later = [one.version(two.me()), two.version(one.me())];
     assert_eq!(later, [version; 2], "the version changed during the session");

@@ -7,7 +7,6 @@ use duractor::{
 };
 
 use super::*;
-use crate::levels::with_member_at;
 
 /// Sends bursts to three lists under faults, which make readers overlap and hand over during retries.
 async fn bursts_under_faults(world: World) {
@@ -211,18 +210,6 @@ fn json_records_start_and_signal_workflows() {
             world.node(1).unwrap().entity::<Run<Sum>>("1").unwrap().result().await.unwrap(),
             5
         );
-    });
-}
-
-#[test]
-fn source_waits_for_the_level_of_all_members() {
-    passes(sim_of(json), 1, async |world: World| {
-        world.advance(secs(2)).await;
-        let node = with_member_at(&world, 8).await;
-        assert!(matches!(node.sources().status(IN).await, Err(SourceError::Ask(_))));
-        world.restart(3);
-        send(&world, "a", [1]);
-        assert_list(&world, "a", [1]).await;
     });
 }
 

@@ -6,7 +6,6 @@ use super::{
     steps::{ask, builder, output},
     *,
 };
-use crate::levels::with_member_at;
 
 type Record = <Run<Job> as EventSourced>::Event;
 /// The name and the payload of an event.
@@ -241,71 +240,4 @@ fn released_history_keeps_the_answers_of_its_patches() {
     let (patch, note) = (("step-began", "00010401780000"), ("signalled", "01044e6f7465010701"));
     assert_eq!(resume(unhex(&[OLD_START, note])).0.inputs(), [30]);
     assert_eq!(resume(unhex(&[OLD_START, patch, note])).0.inputs(), [60]);
-}
-
-#[test]
-fn only_released_records_are_written_until_every_member_has_level_8() {
-    let sim = Sim::new(|node, _: &World| {
-        deploy(async |flow, input| {
-            match input {
-                1 => return flow.continue_as_new(Job(3)).await,
-                2 => return flow.sleep(secs(1)).then(|_| flow.child("child", Job(3))).await?,
-                3 => return Ok(vec![3]),
-                _ => flow.set_progress::<Job>(&1),
-            }
-            let receipt = flow.call(charge(12)).await?;
-            Ok(vec![receipt, flow.signal_within::<Note>(DAY).await?.0, flow.call(Work(1)).await?])
-        });
-        app(node, &Calls::default())
-    });
-    passes(sim.nodes(3).shards(1), 1, async |world: World| {
-        let leader = with_member_at(&world, 7).await;
-        let run = leader.entity::<Run<Job>>("1").unwrap();
-        let names = async || {
-            let all = records(&run).await.unwrap().into_iter().map(|it| it.event.name.to_string());
-            all.filter(|name| !is_reserved(name)).collect::<Vec<_>>()
-        };
-        world.ask::<Run<Job>, _>("1", Start(Job(0))).await.unwrap();
-        world.advance(secs(1)).await;
-        assert_eq!(names().await, ["started", "step-began", "step-ended", "step-began"]);
-
-        let [continued, parent] = ["2", "3"].map(|key| leader.entity::<Run<Job>>(key).unwrap());
-        let error = continued.ask(Start(Job(1))).await.unwrap_err().to_string();
-        assert!(error.contains("needs cluster level 8"), "{error}");
-        parent.ask(Start(Job(2))).await.unwrap();
-        world.advance(secs(20)).await;
-        assert_eq!(parent.ask(Status::default()).await.unwrap(), WorkflowStatus::Running);
-
-        world.restart(3);
-        world.until("the upgrade", secs(30), async || leader.check_level(8).is_ok()).await;
-        world.ask::<Run<Job>, _>("1", Signal(Note(7))).await.unwrap();
-        assert_eq!(output_of(&run).await, Ok(vec![1, 7, 1]));
-        assert_eq!(names().await[4..7], ["revised", "signalled", "step-taken"]);
-        assert!(continued.ask(Start(Job(1))).await.unwrap());
-        assert_eq!(output_of(&continued).await, Ok(vec![3]));
-        assert_eq!(output_of(&parent).await, Ok(vec![3]));
-    });
-}
-
-/// Cause: a node that had not read the cluster state yet started runs as if beside an earlier
-/// release. Consequence: they lost their progress, and had keys that a restore changes. Fix: the start
-/// is retried until the level is known.
-#[test]
-fn run_does_not_start_while_the_level_is_unknown() {
-    let sim = Sim::new(|node, _: &World| {
-        deploy(async |flow, _| {
-            flow.set_progress::<Job>(&1);
-            Ok(vec![flow.signal::<Note>().await?.0])
-        });
-        app(node, &Calls::default())
-    });
-    passes(sim.nodes(3).shards(1), 1, async |world: World| {
-        let run = with_member_at(&world, 1).await.entity::<Run<Job>>("1").unwrap();
-        let error = run.ask(Start(Job(0))).await.unwrap_err().to_string();
-        assert!(error.contains("does not know the members' releases yet"), "{error}");
-
-        world.restart(3);
-        assert!(run.ask(Start(Job(0))).timeout(secs(30)).await.unwrap());
-        assert_eq!(run.progress().await.unwrap(), Some(1));
-    });
 }

@@ -22,6 +22,7 @@ use crate::servers::{PATIENCE, TOKEN, eventually, request, until};
 pub(crate) const OF_9D77486B: &[u8] = include_bytes!("9d77486b.tar.gz");
 pub(crate) const OF_8E684BAF: &[u8] = include_bytes!("8e684baf.tar.gz");
 pub(crate) const OF_98F1B5A0: &[u8] = include_bytes!("98f1b5a0.tar.gz");
+pub(crate) const OF_32276F8A: &[u8] = include_bytes!("32276f8a.tar.gz");
 
 pub(crate) fn unpack(archive: &[u8]) -> TempDir {
     let root = tempfile::tempdir().unwrap();
@@ -128,7 +129,9 @@ async fn encrypted_backup_restores() {
 
 #[tokio::test]
 async fn tiered_log_opens() {
-    for (archive, key, version) in [(OF_8E684BAF, &[KEY][..], 1), (OF_98F1B5A0, &[], 2)] {
+    for (archive, key, version) in
+        [(OF_8E684BAF, &[KEY][..], 1), (OF_98F1B5A0, &[], 2), (OF_32276F8A, &[], 2)]
+    {
         let root = unpack(archive);
         assert_eq!(fs::read(root.path().join("tiered/log/TIER")).unwrap()[0], version);
         let url = format!("file://{}/tier", root.path().display());
@@ -174,7 +177,7 @@ async fn copied_directory_continues_its_backups_only_after_a_take_over() {
 /// The first of the three locations has data, which must then be computed from the parity.
 #[tokio::test]
 async fn redundant_backup_restores_without_one_location() {
-    for (archive, key) in [(OF_8E684BAF, &[KEY][..]), (OF_98F1B5A0, &[])] {
+    for (archive, key) in [(OF_8E684BAF, &[KEY][..]), (OF_98F1B5A0, &[]), (OF_32276F8A, &[])] {
         let root = unpack(archive);
         fs::remove_dir_all(root.path().join("backup-1")).unwrap();
         let url = redundant_backup_url(root.path());

@@ -7,6 +7,7 @@ Each part is a function below. These were written with the binary of their commi
     9d77486b.tar.gz  directories postgres
     8e684baf.tar.gz  tiered_with_redundant_backup postgres_version_3
     98f1b5a0.tar.gz  unencrypted_tiered postgres
+    32276f8a.tar.gz  unencrypted_tiered postgres
 """
 
 import contextlib

@@ -4,17 +4,18 @@ use super::{Cluster, PATIENCE, attempt, eventually, postgres_server::PostgresSer
 use crate::{
     prelude::*,
     released::{
-        OF_8E684BAF, OF_9D77486B, OF_98F1B5A0, assert_same_answers, read_format_1,
+        OF_8E684BAF, OF_9D77486B, OF_98F1B5A0, OF_32276F8A, assert_same_answers, read_format_1,
         settings::Documented, unpack,
     },
 };
 
 /// The second database has version 3 of the schema: it is encrypted, and its shards were split. The
-/// third comes with its node's data directory.
+/// later ones come with their node's data directory.
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn journal_and_reporting_table_open() {
-    for (archive, is_encrypted) in [(OF_9D77486B, false), (OF_8E684BAF, true), (OF_98F1B5A0, false)]
+    for (archive, is_encrypted) in
+        [(OF_9D77486B, false), (OF_8E684BAF, true), (OF_98F1B5A0, false), (OF_32276F8A, false)]
     {
         let root = unpack(archive);
         let database = PostgresServer::start().await;

@@ -79,7 +79,6 @@ pub(crate) async fn run(
         reached_at: Instant::now(),
         unseated_since: None,
         is_replacing_seat: false,
-        is_peer_older: false,
         grant_at: None,
     };
     while task.shared.removal().is_none() && task.shared.log_failure().is_none() {
@@ -96,8 +95,7 @@ pub(crate) fn resign(shared: &ClusterContext) {
 }
 
 fn tell_peer(shared: &ClusterContext, message: &Message) {
-    let peers = shared.gate.peers().into_iter();
-    for peer in peers.filter(|peer| shared.gate.version(*peer) >= ProtocolVersion::V7) {
+    for peer in shared.gate.peers() {
         shared.calls.tell(peer, message);
     }
 }
@@ -130,8 +128,6 @@ struct Task {
     lease: Lease,
     /// Whether this process lacks a seat only because the last one has expired.
     is_replacing_seat: bool,
-    /// Whether the peer runs a release whose seats never expire.
-    is_peer_older: bool,
 }
 
 /// What this node's groups say about its peer.
@@ -381,17 +377,15 @@ impl Task {
             self.is_caught_up = matches!(passed, Ok(Ok(_)));
         }
         // The nodes agree on the lifetime of a seat before either asks for one or grants one.
-        self.is_peer_older = shared.gate.version(peer) == ProtocolVersion::V6;
         if let Some((_, standing)) = shared.peer_standing().filter(|(from, _)| *from == peer) {
             let max_gap_ms = standing.max_gap_ms.max(shared.config.witness.max_gap_ms);
             self.lease.set_length(Duration::from_millis(max_gap_ms), self.now());
-        } else if !self.is_peer_older {
+        } else {
             self.refresh(self.lease.idle_interval()).await;
             return Ok(());
         }
         // A record that seats a node with a claim would make its directory look like an old copy.
-        if self.is_caught_up && !self.is_alone() && shared.gate.version(peer) >= ProtocolVersion::V6
-        {
+        if self.is_caught_up && !self.is_alone() {
             let is_seated = self.can_take_over();
             shared.calls.tell(peer, &Message::InSync { token: self.seat.token, is_seated });
         }

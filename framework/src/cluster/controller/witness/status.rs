@@ -105,14 +105,6 @@ impl Task {
                 "node {peer} has not recorded this node as in sync; check that witness.url names \
                  the same shared location on both nodes"
             ),
-            (Situation::Together(peer), _)
-                if self.is_peer_older && self.shared.config.witness.max_gap_ms > 0 =>
-            {
-                format!(
-                    "node {peer} runs an earlier release, so a restore of the witness could let \
-                     both nodes accept writes; upgrade that node"
-                )
-            }
             _ => return None,
         })
     }

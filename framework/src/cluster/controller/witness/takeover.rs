@@ -38,13 +38,11 @@ impl Task {
         excluded.map_err(|error| format!("cannot continue without node {peer}: {error}"))
     }
 
-    /// A peer also reports that it is stopping while it starts, so only its resignation is proof. An
-    /// earlier release sends none, and no notice would outlast its seat.
+    /// A peer also reports that it is stopping while it starts, so only its resignation is proof.
     fn is_peer_stopping(&self, peer: Member) -> bool {
         let resigned = *lock(&self.shared.witness.resigned);
         let asked = lock(&self.shared.witness.asked).map(|(seat, ..)| seat);
         resigned.is_some_and(|it| it.member == peer && asked == Some(it))
-            || (self.is_peer_older && self.shared.is_stopping(peer))
     }
 
     pub(super) fn has_resigned(&self) -> bool {

@@ -9,8 +9,6 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::entity::metadata::DIGEST_BYTES;
 
-/// The cluster level from which every member finds a request under its bound id.
-pub(crate) const LEVEL: u16 = 8;
 const SEPARATOR: char = '\u{1e}';
 
 /// Returns the form in which a request id is stored with a digest. An id that is too long for

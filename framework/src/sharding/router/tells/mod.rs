@@ -341,15 +341,8 @@ impl TellQueue {
 
     /// Finishes a tell, or queues it again if it was returned.
     fn settle(self: &Arc<Self>, state: &mut State, number: u64, tell: Tell, response: Response) {
-        // An older release has already accepted the later tells.
-        let waits_if_full = || match state.path {
-            Path::Direct(to) | Path::Relayed(to) => {
-                self.router.transport.version(to) >= ProtocolVersion::V7
-            }
-            Path::Local | Path::Unknown => true,
-        };
         match response {
-            Err(error) if is_moving(&error) || (is_full(&error) && waits_if_full()) => {
+            Err(error) if is_moving(&error) || is_full(&error) => {
                 state.next = state.next.min(tell.index);
                 state.unsent.insert(number, tell);
                 self.refused(state, &error);

@@ -28,7 +28,7 @@ async fn version_1_opens() {
     let server = PostgresServer::start().await;
     execute(&server, include_str!("../../golden/schema-1.sql")).await;
     let storage = join(loader(&server.url()).set("cluster.name", "duractor"), 1).await;
-    assert_eq!(count(&server, "duractor.migrations").await, 1, "its release can still open it");
+    assert_eq!(count(&server, "duractor.migrations WHERE version = 3").await, 1);
     assert_eq!(seqs(&storage).await.unwrap(), [2, 3]);
     let mut tail = storage.journal.tail(SHARD, Position::ZERO);
     let (last, written) = (tail.try_next().await.unwrap().unwrap().remove(1), rich(Term(2)));

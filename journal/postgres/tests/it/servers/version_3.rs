@@ -22,44 +22,33 @@ fn snapshot(entity: EntityId) -> Snapshot {
     Snapshot { entity, seq: Seq(1), timestamp: Timestamp(9), schema_version: 2, state }
 }
 
-/// Opens the fixture of version 1, in which a node of that release is running.
-async fn with_older_node() -> (Store, impl Fn() -> Loader) {
+#[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/servers installs it"]
+async fn version_1_is_raised_once_its_nodes_have_stopped() {
     let store = Store::server().await;
-    execute(store.as_server(), include_str!("../../golden/schema-1.sql")).await;
-    execute(store.as_server(), REGISTER).await;
-    let url = store.as_server().url();
-    (store, move || loader(&url).set("cluster.name", "duractor"))
-}
-
-/// Checks that the older node still works, and then lets its registration expire.
-async fn pause_older_node(server: &PostgresServer) {
+    let server = store.as_server();
+    execute(server, include_str!("../../golden/schema-1.sql")).await;
+    execute(server, REGISTER).await;
+    let loader = || loader(&server.url()).set("cluster.name", "duractor");
+    let error = store.try_join(loader(), 1, keyring(1)).await.err().unwrap();
+    assert!(error.to_string().contains("node 9 runs an older release; stop all"), "{error}");
     assert_eq!(count(server, "duractor.migrations").await, 1);
     execute(server, &format!("{RENEW}; {PAGE}")).await;
-    execute(server, "UPDATE duractor.nodes SET expires_at = now() WHERE node = 9").await;
-}
 
-async fn assert_older_node_is_rejected(server: &PostgresServer) {
-    assert_eq!(count(server, "duractor.migrations WHERE version = 3").await, 1);
+    execute(server, "UPDATE duractor.nodes SET expires_at = now() WHERE node = 9").await;
+    let storage = store.try_join(loader(), 1, keyring(1)).await.unwrap();
+    let is_done = || storage.journal.key_usage().iter().all(|usage| usage.key.is_some());
+    eventually("all rows are encrypted", async || is_done().then_some(())).await;
+    assert!(!store.reveals("Zo").await);
+    assert!(storage.snapshots.load(&entity(), Criteria::ALL).await.unwrap().is_some());
+    let epoch = claim(&storage).await;
+    assert_eq!(storage.leases.split(SHARD, epoch, Vec::new()).await.unwrap().count(), 2);
+    assert_eq!(seqs(&storage).await.unwrap(), [2, 3]);
     let client = server.client().await;
     for (sql, cause) in [(RENEW, "taken over"), (REGISTER, "version 3"), (PAGE, "version 3")] {
         let error = client.batch_execute(sql).await.unwrap_err();
         assert!(error.as_db_error().unwrap().message().contains(cause), "{error:?}");
     }
-}
-
-#[tokio::test]
-#[ignore = "needs PostgreSQL; .ci/servers installs it"]
-async fn encryption_waits_for_an_older_release_and_then_locks_it_out() {
-    let (store, loader) = with_older_node().await;
-    let storage = store.try_join(loader(), 1, keyring(1)).await.unwrap();
-    assert!(store.reveals("Zo").await);
-    pause_older_node(store.as_server()).await;
-    let is_done = || storage.journal.key_usage().iter().all(|usage| usage.key.is_some());
-    eventually("all rows are encrypted", async || is_done().then_some(())).await;
-    assert!(!store.reveals("Zo").await);
-    assert_eq!(seqs(&storage).await.unwrap(), [2, 3]);
-    assert!(storage.snapshots.load(&entity(), Criteria::ALL).await.unwrap().is_some());
-    assert_older_node_is_rejected(store.as_server()).await;
 }
 
 #[tokio::test]
@@ -92,20 +81,6 @@ async fn damaged_rows_stay_damaged_when_they_are_encrypted() {
     execute(server, &format!("UPDATE duractor.events SET payload = {copy} WHERE seq = 2")).await;
     let error = read(2).await.unwrap_err();
     assert!(error.to_string().contains("fails authentication"), "{error}");
-}
-
-#[tokio::test]
-#[ignore = "needs PostgreSQL; .ci/servers installs it"]
-async fn a_split_waits_for_an_older_release_and_then_locks_it_out() {
-    let (store, loader) = with_older_node().await;
-    let storage = store.try_join(loader(), 1, None).await.unwrap();
-    let epoch = claim(&storage).await;
-    let error = storage.leases.split(SHARD, epoch, Vec::new()).await.unwrap_err();
-    assert!(error.to_string().contains("node 9 runs an older release"), "{error}");
-    pause_older_node(store.as_server()).await;
-    assert_eq!(storage.leases.split(SHARD, epoch, Vec::new()).await.unwrap().count(), 2);
-    assert_eq!(seqs(&storage).await.unwrap(), [2, 3]);
-    assert_older_node_is_rejected(store.as_server()).await;
 }
 
 fn orders() -> impl Iterator<Item = EntityId> {

@@ -33,7 +33,6 @@ use crate::{
         format::{
             entry::{Entry, LogId},
             frame::{HEADER_BYTES, Header, Kind},
-            later_data::is_later_entry,
             layout::RESERVED_BYTES,
             markers::{encode_applied, encode_begin, encode_carried, encode_vote},
         },
@@ -193,10 +192,6 @@ impl Writer {
         if self.closed {
             return self.reject(task, &JournalError::Closed);
         }
-        if let Err(error) = self.raise_format_for(&task) {
-            self.fail(&error);
-            return self.reject(task, &JournalError::Failed { cause: error.to_string() });
-        }
         match task {
             // Preserve the order of each group's entries.
             append @ Task::Append { .. } if !self.parked.is_empty() => self.parked.push(append),
@@ -226,17 +221,6 @@ impl Writer {
         if self.buffer.len() >= MAX_COMMIT_BYTES || buggify("early_commit") {
             self.commit();
         }
-    }
-
-    /// Makes release 0.1.0 reject the log before a task stores data that it would misread.
-    fn raise_format_for(&self, task: &Task) -> io::Result<()> {
-        let is_needed = !self.shared.is_format_raised()
-            && match task {
-                Task::Append { entries, .. } => entries.iter().any(is_later_entry),
-                Task::Install(staged, _) => staged.has_later_data,
-                _ => false,
-            };
-        if is_needed { self.shared.raise_format() } else { Ok(()) }
     }
 
     /// Returns whether a group has entries waiting for disk space.
