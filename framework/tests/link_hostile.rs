@@ -386,9 +386,8 @@ fn own_ports() -> Vec<u16> {
     table.lines().filter_map(port).collect()
 }
 
-/// Cause: each link has a listening ractor_cluster server, and the end of any session on that
-/// server was treated as the end of the link. Consequence: a port scan on the machine dropped all
-/// of a node's links. Fix: only the link's own session counts.
+/// Only the end of a link's own session ends the link, not that of another session on its
+/// ractor_cluster server.
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn port_scan_does_not_drop_links() {

@@ -542,8 +542,7 @@ mod tests {
         assert_eq!(Position::from_u64(p.to_u64()), p);
     }
 
-    /// Cause: timestamps could only be subtracted as numbers. Consequence: the difference wrapped
-    /// around after a failover to a node whose clock was behind. Fix: `since` saturates at zero.
+    /// `since` returns zero if the clock is behind, as it can be after a failover.
     #[test]
     fn timestamp_arithmetic_saturates() {
         let (early, late) = (Timestamp(1_000), Timestamp(1_003));

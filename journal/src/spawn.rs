@@ -40,9 +40,7 @@ mod tests {
         }
     }
 
-    /// Cause: a node that finds its log damaged closes its links while sessions are starting, and
-    /// logged ractor's text for that. Consequence: it seemed to have panicked. Fix: only the cause
-    /// is logged.
+    /// Only the cause of the failure is logged, without ractor's text about a panic.
     #[tokio::test]
     async fn failure_to_start_is_not_called_a_panic() {
         let (supervisor, stopped) = Actor::spawn(None, Parent, None).await.expect("starts");

@@ -282,9 +282,8 @@ mod tests {
         assert_eq!(load(&s, &key, &value), Err("the state's length is out of bounds"));
     }
 
-    /// Cause: the buffer was allocated for the length that the value claimed. Consequence: a value
-    /// of a few bytes allocated 64 MiB. Fix: the length is checked against the maximum lz4
-    /// expansion of the body.
+    /// A value's claimed length is checked against the maximum lz4 expansion of its body before a
+    /// buffer is allocated.
     #[test]
     fn length_beyond_lz4_expansion_is_rejected() {
         assert!(

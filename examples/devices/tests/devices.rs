@@ -37,8 +37,7 @@ fn killed_node_serves_all_devices_with_few_in_memory() {
     assert!(outcome["served_ms"].as_f64() > outcome["up_ms"].as_f64(), "{outcome}");
 }
 
-/// Cause: the check expected devices not to be silent. Consequence: with a short `--silent-after`,
-/// correct data was reported as wrong. Fix: only the readings are compared.
+/// The check compares only the readings, so a short `--silent-after` does not fail it.
 #[test]
 fn silent_devices_are_not_reported_as_wrong() {
     let outcome = run(&["--silent-after", "1"]);

@@ -344,8 +344,7 @@ fn members(shared: &ClusterContext, state: &ClusterState) -> Vec<MemberStatus> {
 mod tests {
     use super::*;
 
-    /// Cause: a node whose disk was restored to an earlier state rejoined silently. Consequence: it
-    /// was not replaced and could lose more data. Fix: the node that detects the loss reports the
+    /// The node that detects a data loss, such as a disk restored to an earlier state, reports the
     /// affected node.
     #[test]
     fn member_with_lost_data_is_reported_once_with_its_shards() {

@@ -428,9 +428,7 @@ mod tests {
         last: u8,
     }
 
-    /// Cause: nesting depth was limited for payloads but not for states. Consequence: a state that
-    /// grew one level deeper with each event aborted the process when it was snapshotted, and then
-    /// the next owner's process. Fix: such a state is not snapshotted.
+    /// Snapshotting a state that is nested too deeply fails without aborting the process.
     #[test]
     fn deeply_nested_state_is_rejected() {
         let mut nest = Nest { inner: None, last: 0 };
@@ -449,9 +447,8 @@ mod tests {
         assert_eq!(read_state::<Nest>(&bytes).unwrap().0.last, 7);
     }
 
-    /// Cause: an optimized build writes this type in a loop, so only the check after writing ran
-    /// out of stack, and its failure was taken for a reason to use JSON. Consequence: the command
-    /// was sent as `null`, and arrived with one level. Fix: that check rejects the value too.
+    /// An optimized build writes this type in a loop, so only the check after writing reaches the
+    /// limit. That check must reject the value instead of falling back to JSON.
     #[test]
     fn deeply_nested_command_is_never_flattened() {
         #[derive(serde::Deserialize)]

@@ -169,10 +169,8 @@ mod tests {
     use super::*;
     use crate::entity::state_machine::tests::Sum;
 
-    /// Cause: commands were decoded on the link's reader task without catching panics, and decoding
-    /// can run user code. Consequence: the link stayed up but delivered nothing more, so commands
-    /// timed out and its groups could not commit. Fix: the panic is returned to the caller as an
-    /// error.
+    /// Decoding runs user code on the link's reader task, so a panic must become an error for the
+    /// caller.
     #[test]
     fn panic_while_decoding_rejects_command() {
         let (sender, received) = mpsc::channel();

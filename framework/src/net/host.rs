@@ -113,8 +113,8 @@ mod tests {
         Host::new("node.test:1", resolver)
     }
 
-    /// Cause: a lookup got 1 s, but resolvers wait 5 s for each server. Consequence: one dead name
-    /// server stopped all reconnection. Fix: the limit covers every server and retry.
+    /// Resolvers wait 5 s for each name server, so the lookup timeout must cover every server and
+    /// retry.
     #[tokio::test(start_paused = true)]
     async fn lookup_outlasts_dead_name_servers() {
         for delay in [5, 10, 30] {

@@ -466,9 +466,7 @@ mod tests {
 
     const TO: Member = Member::new(2, 1);
 
-    /// Cause: during a handoff, a shard rejected commands as soon as its entities stopped, before
-    /// it had a new leader. Consequence: callers bounced between nodes until one was elected. Fix:
-    /// commands stay queued until the next owner is known, and are then redirected to it.
+    /// Commands stay queued until the shard's next owner is known, and are then redirected to it.
     #[test]
     fn commands_wait_during_handoff() {
         let hold = ShardOwnership::new(ShardId(3));

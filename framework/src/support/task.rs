@@ -158,9 +158,8 @@ mod tests {
         began.elapsed()
     }
 
-    /// Cause: a shard's next owner preloaded all of its hottest entities without yielding.
-    /// Consequence: the node responded to nothing for up to 30 ms, including the leaders of other
-    /// shards. Fix: background work pauses between jobs.
+    /// Long background work, such as preloading entities, pauses between jobs to keep the node
+    /// responsive.
     #[tokio::test(start_paused = true)]
     async fn only_long_background_work_pauses() {
         assert_eq!(four_of(Duration::ZERO).await, Duration::ZERO);

@@ -146,9 +146,8 @@ async fn arrivals(node: &Node, keys: &str) -> u64 {
     total
 }
 
-/// Cause: a delivery waited for capacity in its receiver's outbox. Consequence: two entities that
-/// deliver to each other filled their outboxes and stopped permanently. Fix: only callers' commands
-/// are subject to the limit.
+/// The outbox limit applies only to callers' commands, so two entities that deliver to each other
+/// cannot deadlock.
 #[tokio::test(start_paused = true)]
 async fn deliveries_between_two_entities_complete_after_a_burst() {
     let node = start(&World::new(), EntitySettings::default()).await;
@@ -204,8 +203,7 @@ async fn stored_full_outboxes_drain_after_a_restart() {
     finish(node).await;
 }
 
-/// Cause: stashed deliveries counted against the limits of the mailbox and the node. Consequence:
-/// the command that would have unstashed them was never admitted. Fix: they count against neither.
+/// Stashed deliveries count against neither the mailbox's limit nor the node's.
 #[tokio::test(start_paused = true)]
 async fn stashed_deliveries_do_not_keep_out_the_command_that_releases_them() {
     for opener in [("z", vec![Step::Open]), ("y", vec![to("z"), Step::Open])] {
@@ -223,8 +221,7 @@ async fn stashed_deliveries_do_not_keep_out_the_command_that_releases_them() {
     }
 }
 
-/// Cause: an entity handled at most 16 reminders at once, including stashed ones. Consequence: the
-/// reminder that would have unstashed them never fired. Fix: every reminder fires when it is due.
+/// Every reminder fires when it is due, however many others are stashed.
 #[tokio::test(start_paused = true)]
 async fn stashed_reminders_do_not_hold_up_the_one_that_releases_them() {
     let node = start(&World::new(), EntitySettings::default()).await;

@@ -114,9 +114,6 @@ async fn rings(node: &Node, key: &str) -> Vec<u64> {
     node.entity::<Bell>(key).unwrap().ask(Rings).await.unwrap()
 }
 
-/// Cause: a repeating reminder waited for the wall-clock time of its next occurrence. Consequence:
-/// after the clock stepped back an hour, it stopped for an hour, and nothing was logged. Fix: it
-/// moves back with the clock.
 #[tokio::test(start_paused = true)]
 async fn repeating_reminders_keep_their_interval_when_the_clock_steps_back() {
     let (test, node) = Test::started().await;

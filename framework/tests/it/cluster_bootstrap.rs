@@ -136,8 +136,7 @@ async fn bootstrap_flag_is_ignored_if_nodes_are_expected() {
     }
 }
 
-/// Cause: nodes that bootstrapped at the same time ignored each other. Consequence: each formed a
-/// healthy cluster. Fix: only the lowest number proceeds.
+/// Of the nodes that bootstrap at the same time, only the one with the lowest number proceeds.
 #[tokio::test(start_paused = true)]
 async fn only_one_of_several_bootstrapping_nodes_forms_a_cluster() {
     let place = Place::new(1);
@@ -214,9 +213,8 @@ impl Discovery for Seeds {
     }
 }
 
-/// Cause: a node kept dialing every address that it had ever discovered, as long as that responded.
-/// Consequence: a wrong seed left both clusters not ready after it was corrected. Fix: a node that
-/// sees a second cluster drops the addresses that are no longer discovered.
+/// A node that sees a second cluster drops addresses that discovery stops returning, so correcting
+/// a wrong seed makes it ready again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_are_not_ready_while_they_see_a_second_cluster() {
     let (home, ca) = home_with_ca();

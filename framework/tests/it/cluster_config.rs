@@ -88,9 +88,7 @@ fn inconsistent_values_are_rejected() {
     assert_mentions(&message, &lines);
 }
 
-/// Cause: the elements of a list were validated as one comma-separated string. Consequence: two
-/// addresses in one element were accepted as a single address that could not be dialed. Fix: each
-/// element is validated separately.
+/// One list element must not hold several comma-separated values.
 #[test]
 fn each_list_element_is_validated() {
     let two = "[discovery]\nseeds = [\"n1:7400,n2:7400\"]\n[node]\nroles = [\"web,db\"]\n";

@@ -83,10 +83,7 @@ async fn drain_that_would_break_quorum_is_rejected() {
     cluster.shutdown().await;
 }
 
-/// Cause: a node in maintenance counted as remaining when another node was decommissioned or left.
-/// Consequence: the shards of a three-node cluster ended up with two replicas each, one of them on
-/// a node that was reported as safe to stop. Fix: the remaining nodes must form a quorum without
-/// it.
+/// A node can depart only if the remaining nodes form a quorum without those in maintenance.
 #[tokio::test(start_paused = true)]
 async fn departure_cannot_rely_on_node_in_maintenance() {
     let (_place, clusters) = balanced_cluster(6, 3).await;
@@ -118,9 +115,8 @@ async fn waiting_for_replicas(place: &Place) -> (Vec<Cluster>, Member) {
     (clusters, leader)
 }
 
-/// Cause: a shard could not be handed off while waiting for a new replica, which can take a long
-/// time. Consequence: a node that was drained or stopped kept the shard until it was killed. Fix:
-/// the next leader takes over adding the replica.
+/// The next leader takes over adding the replica, so a long copy does not delay a drain or
+/// shutdown.
 #[tokio::test(start_paused = true)]
 async fn shard_is_handed_off_while_adding_replica() {
     let place = Place::new(6);
@@ -300,9 +296,7 @@ async fn leadership_moves_only_to_eligible_nodes() {
     stop_all(clusters).await;
 }
 
-/// Cause: the caller of a handoff stopped waiting for it. Consequence: the shard counted as
-/// changing forever, so it was never moved again and no drain completed. Fix: it counts as changing
-/// only until the handoff ends, however it ends.
+/// A shard counts as changing only until its handoff ends, even if the caller stops waiting.
 #[tokio::test(start_paused = true)]
 async fn cancelled_handoff_does_not_block_later_moves() {
     let (place, clusters) = balanced_cluster(3, 3).await;
@@ -329,12 +323,9 @@ async fn node_that_steps_down_gets_no_leadership_back() {
     stop_all(clusters).await;
 }
 
-/// Cause: until a node had read its snapshot store, it rejected handoffs of shards that it had been
-/// elected to lead. Consequence: those shards were not served meanwhile, possibly for a long time.
-/// Fix: they are handed off immediately, because nothing is running that would have to stop.
-///
-/// Also, if the node led shard 0, it did not report that it should not lead, so the next leader
-/// kept handing the shard back.
+/// A node that has not read its snapshot store yet hands off shards immediately, because nothing is
+/// running that would have to stop. It also reports that it should not lead, even if it leads shard
+/// 0.
 #[tokio::test(start_paused = true)]
 async fn starting_node_hands_off_shards_it_was_elected_to_lead() {
     let (place, mut clusters) = new_cluster(3, 3).await;
@@ -411,9 +402,7 @@ async fn with_workers(
     place.entities(cluster).shard_workers("tender", run).start().await.unwrap()
 }
 
-/// Cause: a node that was drained or shut down gave up ownership of a shard before notifying the
-/// shard's singletons. Consequence: they were dropped in the middle of their work, although there
-/// was time to finish. Fix: they are notified first, and the shard stays until they have finished.
+/// A draining or stopping node notifies a shard's singletons and keeps the shard until they finish.
 #[tokio::test(start_paused = true)]
 async fn singletons_finish_before_shard_handoff() {
     const SHARDS: u16 = 6;
@@ -486,9 +475,7 @@ async fn singletons_that_never_finish_are_dropped() {
     stop_with_entities(&nodes[..2], clusters).await;
 }
 
-/// Cause: one second after a handoff, the old owner evicted all entities of the shard at once.
-/// Consequence: its other shards and its next handoff stalled for up to 50 ms. Fix: entities are
-/// evicted a few at a time.
+/// Evicting the entities of a handed-off shard must not stall the old owner's other shards.
 #[tokio::test(start_paused = true)]
 async fn entities_are_evicted_gradually_after_handoff() {
     let (place, clusters) = balanced_cluster(3, 3).await;

@@ -65,9 +65,7 @@ impl Discovery for Slow {
     }
 }
 
-/// Cause: the timeout for detecting an existing cluster started before name resolution.
-/// Consequence: if resolution took a second, no node was queried and a second cluster with the same
-/// name was formed. Fix: the timeout starts after resolution.
+/// The timeout for detecting an existing cluster starts after name resolution.
 #[tokio::test(start_paused = true)]
 async fn slow_discovery_does_not_hide_existing_cluster() {
     let place = Place::new(1);
@@ -94,9 +92,7 @@ impl Connect for SlowLookups {
     }
 }
 
-/// Cause: the timeout for detecting an existing cluster ran while the seeds' host names were looked
-/// up. Consequence: with one dead name server, a second cluster was formed. Fix: the timeout starts
-/// after those lookups.
+/// The timeout for detecting an existing cluster starts after the seeds' host names are looked up.
 #[tokio::test(start_paused = true)]
 async fn slow_seed_lookup_does_not_hide_existing_cluster() {
     let place = Place::new(1);
@@ -113,9 +109,7 @@ async fn slow_seed_lookup_does_not_hide_existing_cluster() {
     cluster.shutdown().await;
 }
 
-/// Cause: nodes were queried for an existing cluster one after another. Consequence: an
-/// unresponsive node used up the time for those that connected after it, and a second cluster was
-/// formed. Fix: each node is queried as soon as it connects.
+/// Each node is queried for an existing cluster as soon as it connects.
 #[tokio::test(start_paused = true)]
 async fn unresponsive_node_does_not_hide_existing_cluster() {
     let place = Place::new(1);
@@ -274,9 +268,7 @@ async fn last_node_cannot_leave() {
     cluster.shutdown().await;
 }
 
-/// Cause: only fully joined nodes counted as other nodes. Consequence: while the second node was
-/// still joining, the first was advised to stop and delete its directory, which held all the data.
-/// Fix: it waits for the other node and reports that.
+/// The only node with data waits for a node that is still joining, and reports why it cannot leave.
 #[tokio::test(start_paused = true)]
 async fn node_cannot_leave_before_another_has_joined() {
     let place = Place::new(2);
@@ -389,10 +381,7 @@ async fn empty_disk_replaces_old_incarnation() {
     stop_all(clusters).await;
 }
 
-/// Cause: a node with an empty disk was admitted even if some shards had no quorum without its old
-/// disk, for example while another node was still restoring its replicas. Consequence: the old disk
-/// was rejected from then on, and those shards were lost. Fix: the node waits until the shards have
-/// a quorum without the old disk.
+/// A node with an empty disk is admitted only once every shard has a quorum without its old disk.
 #[tokio::test(start_paused = true)]
 async fn empty_disk_waits_while_quorum_needs_old_disk() {
     let (place, mut clusters) = balanced_cluster(6, 5).await;
@@ -471,9 +460,8 @@ async fn damaged_disk_is_set_aside_and_node_rejoins() {
     stop_all(clusters).await;
 }
 
-/// Cause: a node whose log had been deleted created a new one and continued as the same member.
-/// Consequence: it forgot its acknowledgements and votes, and events were lost. Fix: the node
-/// records the ID of its log, and rejoins as if its disk were empty.
+/// A node without its log has forgotten its acknowledgements and votes, so it rejoins as if its
+/// disk were empty.
 #[tokio::test(start_paused = true)]
 async fn node_with_deleted_log_rejoins_as_new_member() {
     let (place, mut clusters) = new_cluster(3, 3).await;
@@ -491,9 +479,7 @@ async fn node_with_deleted_log_rejoins_as_new_member() {
     stop_all(clusters).await;
 }
 
-/// Cause: a node failed to start if it could not record the ID of its log. Consequence: with a full
-/// disk, the previous release started and this one did not. Fix: the write is retried at the next
-/// start.
+/// A full disk does not prevent a start, and the log's ID is recorded at the next one.
 #[tokio::test(start_paused = true)]
 async fn node_starts_when_log_id_cannot_be_written() {
     let place = Place::new(1);
@@ -578,9 +564,7 @@ async fn failed_changes_are_retried() {
     stop_all(clusters).await;
 }
 
-/// Cause: a failed replica was treated as one that the node does not have. Consequence: the status
-/// looked healthy while a shard was one replica short, so stopping another node broke its quorum.
-/// Fix: the failure is listed as a problem, and the node is not ready.
+/// A node with a failed replica lists the failure as a problem and is not ready.
 #[tokio::test(start_paused = true)]
 async fn failed_replica_is_reported_as_problem() {
     let (place, clusters) = new_cluster(2, 3).await;
@@ -597,9 +581,6 @@ async fn failed_replica_is_reported_as_problem() {
     stop_all(clusters).await;
 }
 
-/// Cause: only the cluster leader cleared the problem that no node reports leading a shard.
-/// Consequence: a former leader kept reporting it forever. Fix: a node clears it when it stops
-/// leading.
 #[tokio::test(start_paused = true)]
 async fn former_cluster_leader_clears_leaderless_shard_problem() {
     let (place, clusters) = new_cluster(2, 3).await;
@@ -619,10 +600,8 @@ async fn former_cluster_leader_clears_leaderless_shard_problem() {
     stop_all(clusters).await;
 }
 
-/// Cause: a leader assumed that other nodes had the same `timing.election_max_ms`. Consequence: if
-/// theirs was shorter, they could elect a new leader while it still served reads from memory, and
-/// the mismatch was not reported. Fix: nodes exchange the setting, limit their lease to what each
-/// peer reported, and report mismatches.
+/// Nodes exchange `timing.election_max_ms`, limit their lease to each peer's value, and report
+/// mismatches.
 #[tokio::test(start_paused = true)]
 async fn shorter_election_timeout_of_peer_is_detected() {
     let place = Place::new(1);

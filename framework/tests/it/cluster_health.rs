@@ -65,9 +65,8 @@ async fn node_unreachable_only_from_leader_is_not_replaced() {
     stop_all(clusters).await;
 }
 
-/// Cause: a full disk rejects writes before they queue, so the log did not look slow. Consequence:
-/// the node kept its leaderships, and those shards accepted no writes until disk space was freed.
-/// Fix: the node counts as unhealthy and reports the reason.
+/// A node with a full disk counts as unhealthy and reports the reason, although its log is not
+/// slow.
 #[tokio::test(start_paused = true)]
 async fn node_with_full_disk_transfers_leaderships() {
     let place = Place::new(6);

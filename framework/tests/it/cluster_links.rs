@@ -148,10 +148,8 @@ async fn snapshots(config: &Config) -> Arc<RedbSnapshots> {
     RedbSnapshots::open(path, SnapshotOptions::default(), Env::production()).await.unwrap()
 }
 
-/// Cause: when a new cluster was forced from one node, it kept snapshots of events that were
-/// missing from its log. Consequence: those entities were quarantined or, once other events had
-/// reused the sequence numbers, continued from a state that did not match their history. Fix: such
-/// snapshots are deleted along with the lost data.
+/// Forcing a new cluster from one node deletes the snapshots of events that are missing from its
+/// log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshots_of_lost_events_are_deleted() {
     let (home, ca) = home_with_ca();
@@ -188,9 +186,7 @@ async fn snapshots_of_lost_events_are_deleted() {
     cluster.shutdown().await;
 }
 
-/// Cause: a node was marked as the only member of a new cluster before its log was opened, and
-/// opening the log fails while the node is running. Consequence: the node kept running but failed
-/// at its next start. Fix: the log must be unlocked first.
+/// Forcing a new cluster changes nothing while the log is locked, so the node can still restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_cluster_cannot_be_forced_on_running_node() {
     let (home, ca) = home_with_ca();
@@ -204,9 +200,7 @@ async fn new_cluster_cannot_be_forced_on_running_node() {
     cluster.shutdown().await;
 }
 
-/// Cause: certificate expiry was not checked. Consequence: established links kept working, and a
-/// node restarted weeks after the expiry could not reconnect. Fix: expiry is reported as a problem
-/// 30 days in advance.
+/// Certificate expiry is reported 30 days in advance.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn expiring_certificate_is_reported_as_problem() {
     let (home, ca) = home_with_ca();

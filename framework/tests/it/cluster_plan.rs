@@ -430,9 +430,7 @@ fn shards_for_node_4(model: &Model) -> BTreeSet<ShardId> {
     given.collect()
 }
 
-/// Cause: a copy that a node rejects for lack of disk space restarts repeatedly, and it counted as
-/// in progress. Consequence: if two shards were assigned to a full node, no other shard moved
-/// either. Fix: only copies that are transferring data count.
+/// Only copies that are transferring data count as in progress, not those that a full node rejects.
 #[test]
 fn rejected_copies_do_not_block_other_moves() {
     let mut model = with_a_new_node();
@@ -454,9 +452,7 @@ fn concurrent_moves_are_limited() {
     assert!(shards_for_node_4(&model).is_empty(), "two moves are already in progress");
 }
 
-/// Cause: shards were considered in numerical order, and only a few move at once. Consequence: two
-/// unmovable shards were retried endlessly and blocked all others. Fix: shards whose move failed
-/// are considered last.
+/// Shards whose move failed are considered last.
 #[test]
 fn unmovable_shards_do_not_block_other_moves() {
     let mut model = with_a_new_node();
@@ -485,9 +481,7 @@ fn concurrent_copies_are_limited() {
     assert_eq!(shards_for_node_4(&model), copied);
 }
 
-/// Cause: incomplete replicas were dropped while rebalancing was paused or a node was in
-/// maintenance. Consequence: a copy that had taken hours restarted afterwards. Fix: they are kept,
-/// and become voters when moves resume.
+/// Incomplete replicas are kept during a pause or maintenance, and become voters when moves resume.
 #[test]
 fn pause_keeps_partial_copies() {
     let mut model = with_a_new_node();
@@ -536,11 +530,8 @@ fn removal_that_would_break_quorum_is_rejected() {
     assert_eq!(try_remove(&model, 1, true), Err(RejectReason::LastNode { node: NodeId(1) }));
 }
 
-/// Cause: a leader deposed during a membership change leaves its group in the joint configuration,
-/// where decisions also need a quorum of the old voters. The voter set then already matches the
-/// desired one, so the planner saw nothing to do. Consequence: the group kept depending on its old
-/// voters and, despite having three replicas, lost its quorum when one of the two old voters
-/// failed. Fix: an unfinished change is ordered again.
+/// The planner orders a change again if its group is left in the joint configuration, although the
+/// voter set already matches the desired one.
 #[test]
 fn interrupted_membership_change_is_reissued() {
     let mut model = settled(3);
@@ -552,11 +543,8 @@ fn interrupted_membership_change_is_reissued() {
     assert_eq!(steps, [Step::Members { shard, leader, voters, learners }]);
 }
 
-/// Cause: a leaving node was removed from shard 0 as soon as no reported group depended on it, even
-/// if some groups were not reported at all. Consequence: it still led those groups but no longer
-/// learned who leads shard 0, so it sent no reports and received no orders. It never left, and no
-/// other node could take the groups over. Fix: it stays in shard 0 until every group is known to be
-/// without it.
+/// A leaving node may still lead an unreported group, and it needs shard 0 to send reports and
+/// receive orders.
 #[test]
 fn leaving_node_stays_in_shard_0_until_all_groups_report_without_it() {
     let mut model = settled(3);
@@ -613,9 +601,7 @@ fn dry_run_matches_actual_moves() {
     assert_eq!(unknown, Err(RejectReason::UnknownNode { node: NodeId(99) }));
 }
 
-/// Cause: only fully joined members were checked for absence. Consequence: a node whose disk was
-/// replaced kept its share even if it never came up, leaving its shards one replica short. Fix: it
-/// is marked absent like any other member.
+/// A member that has not fully joined is marked absent like any other.
 #[test]
 fn replacement_that_never_starts_loses_its_share() {
     let mut model = settled(4);
@@ -636,9 +622,7 @@ fn marks_absent(model: &Model) -> bool {
     model.plan().iter().any(|step| matches!(step, Step::Record(ClusterEvent::Absent { .. })))
 }
 
-/// Cause: a new leader of shard 0 decided before the other nodes had reported which nodes they can
-/// reach. Consequence: a node that only the leader could not reach lost its replicas. Fix: the
-/// leader waits for all reports.
+/// A node that only the new leader of shard 0 cannot reach must keep its replicas.
 #[test]
 fn node_is_not_marked_absent_before_all_have_reported() {
     let mut model = settled(4);
@@ -650,9 +634,7 @@ fn node_is_not_marked_absent_before_all_have_reported() {
     assert!(marks_absent(&model));
 }
 
-/// Cause: a leaving member was recorded as removed while an earlier step was still giving it a
-/// replica. Consequence: a shard had a voter that no node communicated with. Fix: the step finishes
-/// first.
+/// A step that gives a leaving member a replica finishes before the member is recorded as removed.
 #[test]
 fn member_receiving_replica_is_not_removed() {
     let mut model = settled(3);
@@ -682,10 +664,8 @@ fn events_unknown_to_a_member_are_not_recorded() {
     assert!(steps.iter().all(|step| !matches!(step, Step::Record(_))), "{steps:?}");
 }
 
-/// Cause: a leader that had to leave its group transferred leadership to a drained node, the only
-/// remaining voter, which transferred it back. Consequence: leadership bounced between them, and
-/// the other nodes never became voters. Fix: the leader waits for those nodes, unless all remaining
-/// nodes are drained.
+/// A leaving leader waits for other nodes to become voters instead of transferring to a drained
+/// node, unless all remaining nodes are drained.
 #[test]
 fn leadership_does_not_bounce_between_leaving_and_drained_nodes() {
     use Action::{Down, Drain, Join, Replace, Steps};
@@ -707,8 +687,6 @@ fn leadership_does_not_bounce_between_leaving_and_drained_nodes() {
     model.settle();
 }
 
-/// Cause: a node took part in one transfer at a time, even if each waited seconds for its disk.
-/// Consequence: its last shard stalled until all others had moved. Fix: they move together.
 #[test]
 fn impaired_leader_gives_up_all_shards_in_one_round() {
     let transfers = |model: &Model| {

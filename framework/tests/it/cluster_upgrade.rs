@@ -127,9 +127,7 @@ async fn watch_does_not_start_below_its_level() {
     stop_all(clusters).await;
 }
 
-/// Cause: a member counted as level 1 until the leader had recorded its description, even on its
-/// own node. Consequence: in a new cluster, the first deletions and commands of tenants were told
-/// to upgrade a member. Fix: a node knows its own level, and others are described before they join.
+/// Members of a new cluster must not count as level 1 while the leader records their descriptions.
 #[tokio::test(start_paused = true)]
 async fn new_cluster_has_its_level_from_the_start() {
     for size in 1..=3 {
@@ -146,9 +144,8 @@ async fn new_cluster_has_its_level_from_the_start() {
 mod slow {
     use super::*;
 
-    /// Cause: a command unknown to a node counted as rejected by its receiver. Consequence: a newer
-    /// release's delivery was dead-lettered if the upgrade took longer than about two minutes. Fix:
-    /// the delivery waits for as long as the members run different releases.
+    /// A delivery that its receiver does not know waits for as long as the members run different
+    /// releases.
     #[tokio::test(start_paused = true)]
     #[ignore = "slow; .ci/full runs it"]
     async fn delivery_waits_for_release_that_knows_it() {

@@ -77,9 +77,7 @@ fn data_in_a_literal_directory_is_still_found() {
     }
 }
 
-/// Cause: a relative data directory was created wherever the node started. Consequence: from
-/// another working directory, the node replaced its own disk with an empty one. Fix: it may create
-/// the directory only if its number is new.
+/// A node may create a relative data directory only if its number is new to the cluster.
 #[tokio::test(start_paused = true)]
 async fn node_that_cannot_find_its_data_does_not_replace_its_disk() {
     let (place, mut others) = new_cluster(3, 2).await;

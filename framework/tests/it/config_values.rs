@@ -120,8 +120,7 @@ fn rejections_name_the_cause_the_unit_and_the_origin() {
     }
 }
 
-/// Cause: an empty variable overrode the file. Consequence: a node lost its seeds and formed a
-/// second cluster. Fix: an empty variable is not set.
+/// An empty variable does not override the file.
 #[test]
 fn empty_variable_is_not_set() {
     for empty in ["", " ", "\"\"", ","] {

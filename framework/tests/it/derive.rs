@@ -363,9 +363,7 @@ struct Deep {
     nest: Nest,
 }
 
-/// Cause: nesting depth was unbounded. Consequence: a few kilobytes on a link or in a delivery
-/// overflowed the stack of every node that decoded them, aborting the process. Fix: excessive
-/// nesting is rejected.
+/// Decoding a deeply nested value must not overflow the stack.
 #[test]
 fn excessive_nesting_is_rejected() {
     let read = |levels: usize| Deep::decode(1, &[vec![1_u8; levels], vec![0]].concat());

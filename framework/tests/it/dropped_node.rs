@@ -4,9 +4,6 @@ use std::{future::poll_fn, task::Poll};
 
 use crate::common::*;
 
-/// Cause: only the `Node` owned the table of kinds and the services. Consequence: without it,
-/// commands succeeded, but their messages were lost and other operations failed. Fix: the running
-/// node owns them too.
 #[tokio::test(start_paused = true)]
 async fn everything_continues_without_the_node_handle() {
     let builder = World::new().builder().env(env_with(WallClock::starting_at(0)));
@@ -30,9 +27,8 @@ async fn everything_continues_without_the_node_handle() {
     assert!(guard.is_held());
 }
 
-/// Cause: a registry and its entities refer to each other until a shutdown. Consequence: a node
-/// that was never shut down kept its stores even after its runtime had ended. Fix: it then forgets
-/// its entities.
+/// A node that is never shut down must not leak its stores through the reference cycle between a
+/// registry and its entities.
 #[test]
 fn dropped_node_is_freed_with_its_runtime() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
@@ -88,9 +84,7 @@ fn on_one_port() -> impl Fn(&Path, bool) -> NodeBuilder {
     }
 }
 
-/// Cause: only the steps that wait for other nodes cleaned up when they were dropped. Consequence:
-/// the port and the data directory stayed in use. Fix: a task finishes the other steps, and then
-/// shuts down what they started.
+/// Dropping a start at any step frees the port and the data directory.
 #[tokio::test]
 async fn dropped_start_frees_the_port() {
     assert!(drop_start(on_one_port(), "snapshots.redb", 0).await);

@@ -63,8 +63,7 @@ async fn latest_state_is_kept_and_older_states_are_deleted() {
     finish(node).await;
 }
 
-/// Cause: custom settings that did not mention snapshots disabled them. Consequence: every old
-/// state was kept forever. Fix: snapshots are taken regardless.
+/// Snapshots are taken even if the custom settings do not mention them.
 #[tokio::test(start_paused = true)]
 async fn older_states_are_deleted_with_custom_settings() {
     let world = World::new();
@@ -95,9 +94,8 @@ async fn one_of_two_writers_with_the_same_revision_wins() {
     finish(node).await;
 }
 
-/// Cause: a state from a newer release was passed to `upgrade`, which is meant for older states and
-/// may decode it by accident. Consequence: an old node continued with a wrong state. Fix: such a
-/// state is not read.
+/// A newer state must not reach `upgrade`, which is meant for older states and may decode it by
+/// accident.
 #[tokio::test(start_paused = true)]
 async fn state_from_newer_release_is_not_read() {
     // The state is either in the journal or only in a snapshot.

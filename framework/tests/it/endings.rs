@@ -101,16 +101,13 @@ async fn check(earlier: &[Step], commands: &[&[Step]], expected: &[u32]) {
     }
 }
 
-/// Cause: a passivation took effect only at its commit, so the commands behind it ran in the
-/// incarnation that was about to end. Consequence: their timers never fired. Fix: they wait for the
-/// next incarnation.
+/// Commands queued behind a passivation wait for the next incarnation, so their timers fire.
 #[tokio::test(start_paused = true)]
 async fn timer_behind_a_passivation_fires() {
     check(&[Note(0)], &[&[Note(1), Passivate], &[Later('a', 1, 2)]], &[0, 1, 2]).await;
 }
 
-/// Cause: a deleted entity was passivated at the commit even if it had timers again. Consequence:
-/// they never fired. Fix: it stays while it has any.
+/// A deleted entity stays active while it has timers.
 #[tokio::test(start_paused = true)]
 async fn timer_behind_a_deletion_fires() {
     check(&[Note(0)], &[&[Delete], &[Later('a', 1, 2)]], &[2]).await;
@@ -126,9 +123,7 @@ async fn timer_of_a_deleted_entity_outlives_its_last_delivery() {
     assert_eq!(final_notes(node, &notebook).await, [1]);
 }
 
-/// Cause: a timer was cancelled only at the commit, and not at all once its command was queued.
-/// Consequence: the command ran after the one that had cancelled it. Fix: the timer is looked up
-/// when its turn comes.
+/// A cancellation takes effect before its commit, even if the timer's command is already queued.
 #[tokio::test(start_paused = true)]
 async fn cancelled_timer_never_runs() {
     let earlier = [Later('a', 1, 9)];
@@ -170,8 +165,8 @@ async fn stash_keeps_its_order_ahead_of_the_commands_behind_a_passivation() {
     check(&[Note(0)], &commands, &[1]).await;
 }
 
-/// Cause: a deletion in a transaction left the stash to the passivation that usually follows.
-/// Consequence: with a delivery pending, the stashed commands kept waiting. Fix: it unstashes them.
+/// A deletion in a transaction unstashes commands even if a pending delivery keeps the entity
+/// active.
 #[tokio::test(start_paused = true)]
 async fn deletion_in_a_transaction_unstashes() {
     for other in ["a", "b", "c", "d", "e", "f"] {
@@ -186,9 +181,6 @@ async fn deletion_in_a_transaction_unstashes() {
     }
 }
 
-/// Cause: a command that stashed itself could also passivate the entity. Consequence: each new
-/// incarnation handled it again, without end. Fix: a stashed command has not completed, so it does
-/// not passivate.
 #[tokio::test(start_paused = true)]
 async fn stashed_command_passivates_only_when_it_completes() {
     let (_, node, notebook) = start(EntitySettings::default()).await;
@@ -204,8 +196,7 @@ async fn stashed_command_passivates_only_when_it_completes() {
     finish(node).await;
 }
 
-/// Cause: an import ended the incarnation, which owned the timers. Consequence: they never fired.
-/// Fix: the next incarnation takes them over.
+/// An import ends the incarnation, and the next one takes over its timers.
 #[tokio::test(start_paused = true)]
 async fn timers_outlive_an_import() {
     let (_, node, one) = one_account().await;

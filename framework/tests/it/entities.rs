@@ -198,9 +198,7 @@ async fn data_directory_survives_restarts() {
     }
 }
 
-/// Cause: a node that starts its own cluster membership formed or joined the cluster before
-/// validating its registrations. Consequence: a node that could never start became a member, while
-/// its error claimed that nothing was written. Fix: registrations are validated first.
+/// A node validates its registrations before it forms or joins a cluster.
 #[tokio::test]
 async fn node_that_cannot_start_forms_no_cluster() {
     let data = tempfile::tempdir().unwrap();

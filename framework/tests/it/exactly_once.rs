@@ -56,9 +56,7 @@ handler!(Upgraded, AddNoted, |_, add, _| {
     Self::persist(Moved::Added { by: add.by }).reply(|state| state.total)
 });
 
-/// Cause: a stored reply was tagged with its command's version. Consequence: a request retried
-/// after an upgrade that added a field was rejected until its ID expired, and was then executed a
-/// second time. Fix: replies have their own version.
+/// A request retried after an upgrade that adds a field to its command still gets the stored reply.
 #[tokio::test(start_paused = true)]
 async fn duplicate_after_upgrade_gets_original_reply() {
     let world = World::new();
@@ -151,9 +149,8 @@ async fn dedup_window_survives_event_deletion_in_snapshots() {
     finish(node).await;
 }
 
-/// Cause: a request id was forgotten as soon as `dedup_count` newer ones had arrived. Consequence:
-/// a duplicate that was delayed by a few seconds took effect again. Fix: ids are also kept for a
-/// minimum age, and new ones are rejected if there are too many.
+/// Request IDs are kept for a minimum age even beyond `dedup_count`, and new ones are rejected if
+/// there are too many.
 #[tokio::test(start_paused = true)]
 async fn request_is_remembered_for_minimum_age_however_many_follow() {
     let base = EntitySettings::default().dedup_count(100).dedup_max_ids(111);

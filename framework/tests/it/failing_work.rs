@@ -184,9 +184,6 @@ async fn deliveries_end(node: &Node, failure: &Step, count: usize, seconds: u64)
     }
 }
 
-/// Cause: each panic doubled the receiver's restart delay, until attempts timed out instead of
-/// being rejected. Consequence: three deliveries disabled their receiver, and were never abandoned.
-/// Fix: a failed command is rolled back at once.
 #[tokio::test(start_paused = true)]
 async fn panicking_deliveries_are_abandoned_while_the_receiver_serves() {
     for (failure, count) in [(PanicInHandler, 3), (PanicInApply, 3), (PanicInHandler, 100)] {
@@ -226,9 +223,6 @@ async fn panicking_deliveries_from_another_node_are_abandoned() {
     pair.finish().await;
 }
 
-/// Cause: a panic ended all of the entity's work, and only 64 items kept their counts of failures.
-/// Consequence: the rest started again for ever, and healthy timers and calls were lost. Fix: the
-/// other work continues.
 #[tokio::test(start_paused = true)]
 async fn own_failing_work_ends_while_other_work_continues() {
     type Work = fn(String, Vec<Step>) -> Step;
@@ -278,8 +272,7 @@ async fn reminder_whose_batch_the_journal_rejects_is_abandoned() {
     finish(node).await;
 }
 
-/// Cause: the count of a delivery's rejections ended with its sender's incarnation. Consequence: a
-/// sender that passivated regularly never abandoned it. Fix: the count is kept.
+/// The count of a delivery's rejections outlives its sender's incarnation.
 #[tokio::test(start_paused = true)]
 async fn delivery_is_abandoned_although_its_sender_keeps_passivating() {
     let node = start(World::new().builder(), defaults()).await;
@@ -292,9 +285,8 @@ async fn delivery_is_abandoned_although_its_sender_keeps_passivating() {
     finish(node).await;
 }
 
-/// Cause: the outcome of an abandoned delivery stayed in the mailbox while the sender's next
-/// incarnation sent the delivery again. Consequence: the sender compensated for a command that was
-/// executed. Fix: that outcome ends with its incarnation.
+/// The outcome of an abandoned delivery ends with the sender's incarnation, because the next one
+/// sends the delivery again.
 #[tokio::test(start_paused = true)]
 async fn executed_delivery_is_not_reported_as_abandoned() {
     let node = start(World::new().builder(), defaults().delivery_attempts(1)).await;
@@ -325,8 +317,7 @@ async fn panics_keep_the_order_of_stashed_commands() {
     finish(node).await;
 }
 
-/// Cause: running side effects counted as waiting commands. Consequence: 1,024 of them made reads
-/// fail with `Busy`. Fix: they have their own limit, which only rejects commands that add to them.
+/// Running side effects have their own limit, which rejects only commands that add to them.
 #[tokio::test(start_paused = true)]
 async fn running_side_effects_keep_out_only_further_side_effects() {
     let node = start(World::new().builder(), defaults().mailbox(4)).await;
@@ -340,8 +331,8 @@ async fn running_side_effects_keep_out_only_further_side_effects() {
     finish(node).await;
 }
 
-/// Cause: a stashed delivery held one of its sender's 16 permits until it timed out. Consequence:
-/// behind 200 of them, a healthy receiver waited a minute. Fix: a slow attempt returns its permit.
+/// A slow delivery attempt returns its permit, so stashed deliveries cannot use up their sender's
+/// permits.
 #[tokio::test(start_paused = true)]
 async fn receivers_that_stash_do_not_delay_a_healthy_one() {
     let node = start(World::new().builder(), defaults()).await;
@@ -358,9 +349,6 @@ async fn receivers_that_stash_do_not_delay_a_healthy_one() {
     finish(node).await;
 }
 
-/// Cause: a full outbox had the error of a full mailbox. Consequence: one quarantined subscriber
-/// blocked a topic with "1000 commands are waiting". Fix: the error names the outbox and the
-/// receiver.
 #[tokio::test(start_paused = true)]
 async fn full_outbox_error_names_the_outbox_and_the_receiver() {
     let pair = two_nodes(defaults().outbox(4)).await;
@@ -396,8 +384,7 @@ async fn delivery_to_quarantined_receiver_is_never_abandoned() {
     finish(node).await;
 }
 
-/// Cause: all overdue reminders started at once, in the order of their names. Consequence: after a
-/// stop, `close` fired before `warn`. Fix: each one starts when the previous one has been handled.
+/// Each overdue reminder starts once the previous one has been handled.
 #[tokio::test(start_paused = true)]
 async fn overdue_reminders_fire_in_the_order_in_which_they_were_due() {
     for delay in ["stop", "clock step", "full disk"] {
@@ -424,8 +411,6 @@ async fn overdue_reminders_fire_in_the_order_in_which_they_were_due() {
     }
 }
 
-/// Cause: each operation scanned all of the entity's reminders and calls. Consequence: its cost
-/// grew with their number. Fix: they are indexed by their due times.
 #[tokio::test(start_paused = true)]
 async fn cost_of_an_operation_does_not_grow_with_pending_work() {
     let mut costs = Vec::new();
@@ -454,9 +439,7 @@ async fn cost_of_an_operation_does_not_grow_with_pending_work() {
     assert!(costs[1] <= 2 * costs[0], "{costs:?}");
 }
 
-/// Cause: a receiver kept its last reply to each sender for as long as it knew the sender.
-/// Consequence: 500 handled replies were in each snapshot a month later. Fix: replies expire, and a
-/// later duplicate gets its reply from the journal.
+/// A receiver's stored replies expire, and a later duplicate gets its reply from the journal.
 #[tokio::test(start_paused = true)]
 async fn old_replies_leave_the_snapshots_but_still_reach_a_late_sender() {
     let (world, clock) = (World::new(), clock());

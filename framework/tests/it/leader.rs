@@ -127,9 +127,8 @@ async fn leader_changes_are_streamed() {
     assert_eq!(last, Some(None), "the stream ends when the node shuts down");
 }
 
-/// Cause: while there was no leader, the last node to reply for an entity of the leader's shard was
-/// taken for the leader. Consequence: a long-deposed node was reported. Fix: a node that has a
-/// replica of the shard relies on that replica.
+/// A node with a replica of the leader's shard relies on that replica, not on the last node that
+/// replied.
 #[tokio::test(start_paused = true)]
 async fn no_leader_is_reported_while_there_is_none() {
     let three = start().await;
@@ -194,9 +193,7 @@ async fn failures_have_typed_errors() {
     assert_err!(node.leader().forward(Panics {}, TIMEOUT).await, LeaderError::ShuttingDown);
 }
 
-/// Cause: a reply that failed to encode was reported as an error with no effect. Consequence: the
-/// call was retried repeatedly, and the handler ran each time. Fix: a dedicated error whose effect
-/// is unknown.
+/// A call whose reply fails to encode is not retried, because its handler has already run.
 #[tokio::test(start_paused = true)]
 async fn unencodable_reply_has_unknown_effect() {
     #[derive(Debug, Deserialize)]

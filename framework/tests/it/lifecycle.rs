@@ -442,10 +442,7 @@ async fn start_slow(world: &World, settings: EntitySettings) -> Node {
     builder.register(Account { settings }).max_concurrent_recoveries(1).start().await.unwrap()
 }
 
-/// Cause: an entity waited indefinitely for a recovery permit, even after its callers had timed
-/// out. Consequence: after a burst for more entities than could be loaded, others were not loaded
-/// for minutes, and once too many commands were pending the node rejected all of them. Fix: an
-/// entity that gets no permit in time rejects its queued commands.
+/// An entity that gets no recovery permit in time rejects its queued commands.
 #[tokio::test(start_paused = true)]
 async fn past_recovery_burst_does_not_delay_new_commands() {
     let node = start_slow(&World::new(), EntitySettings::default()).await;
@@ -459,9 +456,7 @@ async fn past_recovery_burst_does_not_delay_new_commands() {
     finish(node).await;
 }
 
-/// Cause: an entity that got no recovery permit within half of its kind's timeout rejected its
-/// commands, even if a caller had a longer timeout. Consequence: on a single node, a command failed
-/// long before its deadline.
+/// A caller's timeout, if longer than the kind's, extends the entity's wait for a recovery permit.
 #[tokio::test(start_paused = true)]
 async fn caller_with_long_timeout_gets_reply_after_recovery_burst() {
     let node = start_slow(&World::new(), EntitySettings::default()).await;
@@ -475,9 +470,8 @@ async fn caller_with_long_timeout_gets_reply_after_recovery_burst() {
     finish(node).await;
 }
 
-/// Cause: an entity that got no recovery permit in time was passivated, even if it had been woken
-/// for background work. Consequence: the waker assumed that it was active and checked again only
-/// after half a minute. Fix: it is woken again immediately.
+/// An entity that is woken for background work but gets no recovery permit in time is woken again
+/// immediately.
 #[tokio::test(start_paused = true)]
 async fn woken_entity_without_recovery_permit_is_woken_again() {
     let (world, settings) = (World::new(), EntitySettings::default().remember(true));
@@ -492,8 +486,7 @@ async fn woken_entity_without_recovery_permit_is_woken_again() {
     node.shutdown().await;
 }
 
-/// Cause: framework entities queued for recovery permits behind user entities. Consequence: during
-/// a burst, locks were lost and transactions failed. Fix: framework entities do not queue.
+/// Framework entities do not queue for recovery permits.
 #[tokio::test(start_paused = true)]
 async fn lock_does_not_wait_for_user_entity_recoveries() {
     let node = start_slow(&World::new(), EntitySettings::default()).await;
@@ -522,9 +515,7 @@ async fn pending_commands_are_bounded_per_node() {
     finish(node).await;
 }
 
-/// Cause: commands whose callers had timed out were only checked when the entity dequeued them.
-/// Consequence: entities that could not be loaded for a long time filled the node, which then
-/// rejected every command. Fix: expired commands are dropped while queued.
+/// Expired commands are dropped while queued, even if their entity cannot be loaded.
 #[tokio::test(start_paused = true)]
 async fn expired_commands_do_not_fill_the_node() {
     let world = World::new();
@@ -554,8 +545,8 @@ async fn stashed_commands_survive_a_crash() {
     finish(node).await;
 }
 
-/// Cause: the task that watches for journal failure outlived its node. Consequence: it leaked the
-/// stores of every node ever started. Fix: it ends with the node's actor.
+/// No task, including the one that watches for journal failure, keeps the stores alive after a
+/// shutdown.
 #[tokio::test(start_paused = true)]
 async fn shutdown_releases_the_stores() {
     let world = World::new();
@@ -616,9 +607,6 @@ async fn command_and_entity_counts_are_exported_as_metrics() {
     assert_eq!((seen["commands_open"], seen["entities_active account"]), (0, 0));
 }
 
-/// Cause: a stashed command was kept after its caller had timed out. Consequence: after 256 of them
-/// nothing more could be stashed, and neither the entity nor its commands were ever freed. Fix:
-/// stashed commands without a waiting caller are dropped.
 #[tokio::test(start_paused = true)]
 async fn stashed_commands_are_dropped_after_caller_timeout() {
     let settings = EntitySettings::default().stash(2).idle_timeout(secs(1));
@@ -631,9 +619,8 @@ async fn stashed_commands_are_dropped_after_caller_timeout() {
     finish(node).await;
 }
 
-/// Cause: stashed commands count toward the mailbox capacity and could fill it. Consequence: the
-/// command that would have unstashed them was rejected as `Busy`. Fix: capacity for one command is
-/// always kept free.
+/// Capacity for one command always stays free, so the command that unstashes the others is
+/// admitted.
 #[tokio::test(start_paused = true)]
 async fn stashed_commands_cannot_fill_the_mailbox() {
     let (_, node, one) = one_account_with(EntitySettings::default().mailbox(2)).await;
@@ -645,9 +632,6 @@ async fn stashed_commands_cannot_fill_the_mailbox() {
     finish(node).await;
 }
 
-/// Cause: a timer's command was offered once and dropped if the mailbox was full. Consequence: an
-/// entity that re-arms its timer when it fires stalled after a burst. Fix: the limit does not
-/// apply.
 #[tokio::test(start_paused = true)]
 async fn timer_is_not_lost_when_mailbox_is_full() {
     let (world, node, one) =
@@ -663,9 +647,7 @@ async fn timer_is_not_lost_when_mailbox_is_full() {
     finish(node).await;
 }
 
-/// Cause: a stashed delivery was dropped at the attempt's deadline, like a caller's command.
-/// Consequence: it lost its position, and on a heavily contended entity it was never executed. Fix:
-/// it keeps waiting, as its sender does.
+/// A stashed delivery keeps waiting past its attempt's deadline, as its sender does.
 #[tokio::test(start_paused = true)]
 async fn stashed_delivery_keeps_its_position() {
     let (_, node, one) = one_account().await;
@@ -680,9 +662,7 @@ async fn stashed_delivery_keeps_its_position() {
     finish(node).await;
 }
 
-/// Cause: the entity tried to store the reply of a command with a request ID even if the command
-/// was stashed and had no reply yet. Consequence: the entity crashed whenever such a command set a
-/// reminder. Fix: the reply is stored only once there is one.
+/// A stashed command has no reply yet, so none is stored with its reminder.
 #[tokio::test(start_paused = true)]
 async fn stashed_command_with_request_id_can_set_reminder() {
     let (_, node, one) = one_account().await;
@@ -694,8 +674,7 @@ async fn stashed_command_with_request_id_can_set_reminder() {
     finish(node).await;
 }
 
-/// Cause: an oversized delivery was detected only after the state had changed. Consequence: the
-/// entity restarted and lost its timers. Fix: the command is rejected with no effect.
+/// The command is rejected with no effect, so the entity does not restart and keeps its timers.
 #[tokio::test(start_paused = true)]
 async fn oversized_delivery_is_rejected() {
     let (_, node, one) = one_account().await;
@@ -707,9 +686,7 @@ async fn oversized_delivery_is_rejected() {
     finish(node).await;
 }
 
-/// Cause: the entities of a killed node stayed in their kind's registry, and each holds a reference
-/// to that registry. Consequence: the memory of the node and its journal leaked, 2 MB per seed of a
-/// simulated cluster. Fix: they are removed.
+/// The reference cycle between a registry and its entities must not outlive a killed node.
 #[tokio::test(start_paused = true)]
 async fn killed_node_leaks_nothing() {
     let world = World::new();

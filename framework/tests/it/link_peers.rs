@@ -179,10 +179,7 @@ async fn restarted_peer_replaces_its_stale_session() {
     stop([again, two, one]).await;
 }
 
-/// Cause: a process with an empty disk that tried to join under the number of a live member took
-/// over that member's link. Consequence: the cluster saw the member as down and permanently
-/// replaced it with the newcomer, which it should have rejected. Fix: a joining process gets its
-/// own link.
+/// A process that joins under the number of a live member gets its own link.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn joining_process_does_not_take_over_member_link() {
     let site = Site::tls();
@@ -201,9 +198,7 @@ async fn joining_process_does_not_take_over_member_link() {
     stop([newcomer, two, one]).await;
 }
 
-/// Cause: there was one link per node, regardless of incarnation. Consequence: an old disk that
-/// reappeared and the node that had replaced it kept taking the link from each other. Fix: each
-/// incarnation has its own link.
+/// Each incarnation of a node has its own link.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn old_incarnation_does_not_take_over_member_link() {
     let site = Site::tls();
@@ -233,9 +228,8 @@ async fn node_does_not_link_to_itself() {
     one.shutdown().await;
 }
 
-/// Cause: an address that once resolved to the node itself was never dialed again. Consequence: a
-/// node whose only seed was a name for all nodes could, by chance, stay isolated permanently. Fix:
-/// the address is dialed again after the maximum backoff.
+/// A name for all nodes can resolve to the node itself, so it is dialed again after the maximum
+/// backoff.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn address_that_resolved_to_self_is_redialed() {
     let (_site, one, two) = two_nodes(Site::tls()).await;
@@ -246,9 +240,6 @@ async fn address_that_resolved_to_self_is_redialed() {
     stop([one, two]).await;
 }
 
-/// Cause: the reason why a peer was unreachable appeared only in the log. Consequence: the status
-/// named the peer but did not say whether it was down or its certificate had expired. Fix: the last
-/// reason is kept.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reason_for_unreachable_peer_is_recorded() {
     let (one, stranger) = (Site::tls().start(1).await, Site::tls().start(2).await);
@@ -279,9 +270,7 @@ impl Actor for Newcomer {
     }
 }
 
-/// Cause: every link's session was notified of every actor that started or stopped in the process.
-/// Consequence: each entity activation or passivation was an event for every link. Fix: a session
-/// unsubscribes once it has announced the gateway.
+/// A link's session unsubscribes from actor events once it has announced the gateway.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn links_are_not_notified_of_every_actor() {
     let (_site, one, two) = two_nodes(Site::insecure()).await;

@@ -79,9 +79,7 @@ async fn waiters_acquire_in_order_and_cancelled_waiters_are_skipped() {
     node.shutdown().await;
 }
 
-/// Cause: waiters repeat their request every few seconds, and earlier requests were kept until the
-/// next check of the holder's lease, which may be far off. Consequence: after a few minutes no more
-/// requests could be kept, and waiting failed. Fix: the check runs at least every few seconds.
+/// A waiter's repeated requests must not accumulate until the holder's lease is next checked.
 #[tokio::test(start_paused = true)]
 async fn waiting_for_a_long_lease_does_not_fail() {
     let node = single_node().await;
@@ -121,9 +119,6 @@ async fn ended_session_releases_its_locks() {
     node.shutdown().await;
 }
 
-/// Cause: a guard was released on the runtime of the thread that dropped it. Consequence: if that
-/// thread had no runtime, the lock stayed held for a full lease. Fix: it is released on the node's
-/// runtime.
 #[test]
 fn guard_dropped_outside_runtime_is_released() {
     let runtime = Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
@@ -140,9 +135,7 @@ fn guard_dropped_outside_runtime_is_released() {
     });
 }
 
-/// Cause: a session's lease in a shard was renewed on the runtime of the first caller to use that
-/// shard. Consequence: once that runtime had shut down, the lease was not renewed, and the shard's
-/// locks hung for the life of the process. Fix: it is renewed on the node's runtime.
+/// A session's lease is renewed on the node's runtime, not on that of the first caller.
 #[test]
 fn locks_work_after_caller_runtime_shuts_down() {
     let runtime = || Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
@@ -183,9 +176,7 @@ async fn lock_is_kept_when_its_shard_moves() {
     pair.shutdown().await;
 }
 
-/// Cause: a shard's new owner had no lease for a session that ended before renewing there.
-/// Consequence: the session's locks stayed held for another full lease. Fix: the owner records that
-/// the session has ended.
+/// A shard's new owner records that a session has ended, even if the session never renewed there.
 #[tokio::test(start_paused = true)]
 async fn session_ending_right_after_move_releases_its_locks() {
     let pair = start_pair().await;
@@ -199,9 +190,7 @@ async fn session_ending_right_after_move_releases_its_locks() {
     pair.shutdown().await;
 }
 
-/// Cause: a lock holder on a node that was shutting down was notified too late to release the lock.
-/// Consequence: others waited for its lease to expire. Fix: the holder is notified earlier, and
-/// shutdown waits for it.
+/// A shutdown notifies lock holders and waits for them to release.
 #[tokio::test(start_paused = true)]
 async fn holder_can_release_during_node_shutdown() {
     let pair = start_pair().await;
@@ -218,9 +207,6 @@ async fn holder_can_release_during_node_shutdown() {
     pair.nodes[0].shutdown().await;
 }
 
-/// Cause: a waiter on a node that shut down kept its queue position for several seconds.
-/// Consequence: others waited behind it although the lock was free. Fix: it leaves the queue before
-/// the node stops.
 #[tokio::test(start_paused = true)]
 async fn waiter_leaves_queue_on_node_shutdown() {
     let pair = start_pair().await;
@@ -235,9 +221,7 @@ async fn waiter_leaves_queue_on_node_shutdown() {
     pair.nodes[0].shutdown().await;
 }
 
-/// Cause: a session opened while a node's shutdown was waiting for other holders remained usable.
-/// Consequence: its locks stayed held for a full lease. Fix: such a session cannot acquire
-/// anything.
+/// A session opened while a shutdown waits for other holders cannot acquire anything.
 #[tokio::test(start_paused = true)]
 async fn nothing_is_acquired_during_node_shutdown() {
     let node = single_node().await;
@@ -252,9 +236,6 @@ async fn nothing_is_acquired_during_node_shutdown() {
     assert!(matches!(late, Err(CoordinationError::SessionEnded)), "{late:?}");
 }
 
-/// Cause: a lock request that ended while its shard had no owner was reported as the lock being
-/// unavailable. Consequence: a failover failed all waiters, regardless of their timeouts. Fix: they
-/// retry, as after a request that timed out.
 #[tokio::test(start_paused = true)]
 async fn waiter_keeps_waiting_while_shard_has_no_leader() {
     let pair = start_pair().await;
@@ -272,9 +253,7 @@ async fn waiter_keeps_waiting_while_shard_has_no_leader() {
     pair.shutdown().await;
 }
 
-/// Cause: a position in a lock's queue was kept for the waiter's whole timeout. Consequence: a dead
-/// waiter blocked those behind it until its lease expired, although the lock was free. Fix: each
-/// request keeps the position for only a few seconds.
+/// Each request keeps a waiter's queue position for only a few seconds.
 #[tokio::test(start_paused = true)]
 async fn dead_waiter_does_not_block_others_for_long() {
     let pair = start_pair().await;
@@ -292,8 +271,6 @@ async fn dead_waiter_does_not_block_others_for_long() {
     pair.shutdown().await;
 }
 
-/// Cause: a release was abandoned if its caller stopped waiting. Consequence: if the first attempt
-/// failed, the lock stayed held for a full lease. Fix: a separate task performs the release.
 #[tokio::test(start_paused = true)]
 async fn release_continues_after_caller_stops_waiting() {
     let pair = start_pair().await;
@@ -410,9 +387,7 @@ async fn barrier_parties_wait_for_each_other_across_a_move() {
     pair.shutdown().await;
 }
 
-/// Cause: a party announced its arrival once and polled for the result every half minute.
-/// Consequence: one lost message blocked all parties for that long, or for their whole timeout.
-/// Fix: both messages are repeated after a few seconds.
+/// A party repeats both its arrival and its poll for the result after a few seconds.
 #[tokio::test(start_paused = true)]
 async fn lost_message_does_not_block_barrier_for_long() {
     let pair = start_pair().await;
@@ -436,9 +411,7 @@ async fn lost_message_does_not_block_barrier_for_long() {
     pair.shutdown().await;
 }
 
-/// Cause: a party that timed out treated a missing reply from the barrier as a rejection.
-/// Consequence: its error claimed that nothing had happened, although it had arrived last and the
-/// others had passed. Fix: the error reports an unknown outcome.
+/// A party that gets no reply may still have arrived and let the others pass.
 #[tokio::test(start_paused = true)]
 async fn barrier_timeout_without_reply_has_unknown_outcome() {
     let pair = start_pair().await;
@@ -484,9 +457,7 @@ async fn late_cancelled_or_dead_party_breaks_the_barrier() {
     node.shutdown().await;
 }
 
-/// Cause: a party did not notice that its session had ended. Consequence: the others waited for it
-/// until their next liveness check, which takes minutes with long leases. Fix: the party notices
-/// and leaves.
+/// A party whose session ends leaves the barrier without waiting for a liveness check.
 #[tokio::test(start_paused = true)]
 async fn ended_session_breaks_barrier_promptly_with_long_lease() {
     let node = single_node().await;
@@ -505,9 +476,8 @@ async fn last_waiter_in_a_cycle_gets_deadlock_error() {
     check_deadlock_detection(TTL).await;
 }
 
-/// Cause: deadlock detection restarted with each request to the lock, every five seconds, and it
-/// takes longer with long leases. Consequence: no deadlock was detected with leases of 12 s or
-/// more. Fix: one search runs for the whole wait.
+/// One deadlock search runs for the whole wait, although the lock request repeats every five
+/// seconds.
 #[tokio::test(start_paused = true)]
 async fn deadlock_is_detected_with_long_leases() {
     check_deadlock_detection(secs(30)).await;

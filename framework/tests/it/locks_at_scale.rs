@@ -37,9 +37,7 @@ async fn newest_snapshot(world: &World, kind: &str) -> (usize, usize) {
     (newest.state.len(), (newest.seq.0 - previous.seq.0) as usize)
 }
 
-/// Cause: all tenants and the application shared the ticket limit of the node's session, and one
-/// semaphore could reach it. Consequence: free locks could not be acquired. Fix: each tenant has
-/// its own session, and one name can take only a part of a session's tickets.
+/// Each tenant has its own session, and one name can take only part of a session's tickets.
 #[tokio::test(start_paused = true)]
 async fn ticket_limits_affect_only_their_name_and_tenant() {
     let (_, node) = one_shard().await;
@@ -62,8 +60,7 @@ async fn ticket_limits_affect_only_their_name_and_tenant() {
     assert_err!(free[2].try_acquire(NOW).await, CoordinationError::TooManyTickets { .. });
 }
 
-/// Cause: the mailbox was smaller than a semaphore, and `Busy` ended a wait. Consequence: a burst
-/// of tasks got errors although permits were free. Fix: the mailbox is larger, and waiters retry.
+/// A burst of tasks must not get `Busy` errors while permits are free.
 #[tokio::test(start_paused = true)]
 async fn bursts_are_not_rejected() {
     async fn burst<T>(
@@ -86,9 +83,7 @@ async fn bursts_are_not_rejected() {
     burst(guards.into_iter().map(Guard::release)).await;
 }
 
-/// Cause: a barrier kept 64 outcomes, and a party whose outcome was gone arrived again.
-/// Consequence: it was counted twice, so others passed without a partner. Fix: an outcome is kept
-/// until its party has learned it.
+/// A barrier keeps each outcome until its party has learned it, so no party is counted twice.
 #[tokio::test(start_paused = true)]
 async fn every_party_of_a_crowd_passes_with_a_partner() {
     let (_, node) = one_shard().await;
@@ -158,8 +153,7 @@ impl<S: Subscriber> Layer<S> for Handled {
     }
 }
 
-/// Cause: each release and withdrawal unstashed every waiter. Consequence: the cost of a handover
-/// grew with the queue. Fix: only the affected waiter is unstashed.
+/// A release or withdrawal unstashes only the affected waiter.
 #[tokio::test(start_paused = true)]
 async fn handover_cost_does_not_depend_on_the_waiters() {
     let (_others, handled) = (Warnings::capture(), Arc::new(AtomicUsize::new(0)));
@@ -187,8 +181,6 @@ async fn handover_cost_does_not_depend_on_the_waiters() {
     assert!(small > 0 && large <= 2 * small, "{small} and {large}");
 }
 
-/// Cause: all holders were written to a snapshot after every 100 events. Consequence: the bytes
-/// written per acquisition grew with the holders. Fix: larger states have fewer snapshots.
 #[tokio::test(start_paused = true)]
 async fn snapshot_bytes_per_acquisition_do_not_depend_on_the_holders() {
     let cost = async |holders: u32| {
@@ -227,8 +219,6 @@ async fn use_once(node: &Node) -> Session {
     session
 }
 
-/// Cause: a dropped session did not tell the shard's owner. Consequence: its lease counted against
-/// the shard's limit for up to an hour. Fix: it ends its leases in the background.
 #[tokio::test(start_paused = true)]
 async fn dropped_session_ends_its_lease() {
     let (_, node) = one_shard().await;

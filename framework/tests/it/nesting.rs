@@ -79,9 +79,8 @@ fn enums_and_collections_are_levels_but_structs_and_siblings_are_not() {
     }
 }
 
-/// Cause: the limit counted bytes of stack, and an optimized build takes far fewer for a level.
-/// Consequence: it stored values that an unoptimized build could not read. Fix: the limit counts
-/// levels, and decoding continues on a larger stack.
+/// The limit counts levels, not bytes of stack, so optimized and unoptimized builds read the same
+/// values.
 #[test]
 fn stored_values_decode_up_to_their_own_limit() {
     let read = |levels| Linked::decode("Linked", 1, &Chain::bytes(levels));

@@ -98,8 +98,8 @@ impl Rig {
     }
 }
 
-/// Cause: a node that took a group over reported only later changes. Consequence: the events that
-/// its predecessor had not posted were never replaced. Fix: it repeats the state.
+/// A node that takes over a group repeats the state, which replaces the events that its predecessor
+/// did not post.
 #[tokio::test(start_paused = true)]
 async fn successor_replaces_the_unposted_events() {
     let mut rig = Rig::start().await;
@@ -117,8 +117,8 @@ async fn successor_replaces_the_unposted_events() {
     assert_eq!(events.iter().filter(|it| it.kind == Kind::NodeDown).count(), 1);
 }
 
-/// Cause: a starting node reported only later changes. Consequence: a fault that a restart had
-/// cured stayed the last event. Fix: a group's first subscriber receives the state.
+/// A group's first subscriber receives the state, so a fault that a restart cures does not stay the
+/// last event.
 #[tokio::test(start_paused = true)]
 async fn restart_ends_the_reported_faults() {
     let (dir, receiver) = (tempfile::tempdir().unwrap(), Receiver::default());
@@ -141,9 +141,8 @@ async fn restart_ends_the_reported_faults() {
 mod slow {
     use super::*;
 
-    /// Cause: a node forgot in a restart what it had reported. Consequence: the outages that it saw
-    /// while it was cut off never ended. Fix: the state is repeated when a subscriber leaves or
-    /// joins.
+    /// The state is repeated when a subscriber leaves or joins, which ends the outages that an
+    /// isolated node reported.
     #[tokio::test(start_paused = true)]
     #[ignore = "slow; .ci/full runs it"]
     async fn events_of_an_isolated_node_are_corrected_after_its_death() {
@@ -164,9 +163,8 @@ mod slow {
         }
     }
 
-    /// Cause: a node that was cut off posted its own view, possibly late, and then fell silent.
-    /// Consequence: the last health event stayed `unavailable` on a healthy cluster. Fix: the node
-    /// that keeps the group repeats the state after another node has passed events on.
+    /// The node that keeps the group repeats the state after another node has passed on events,
+    /// which may be outdated.
     #[tokio::test(start_paused = true)]
     #[ignore = "slow; .ci/full runs it"]
     async fn late_events_of_a_partition_are_corrected() {

@@ -230,8 +230,7 @@ async fn wait_for_claim_is_bounded() {
     pair.finish().await;
 }
 
-/// Cause: an owner that was unaware of its successor replied from memory. Consequence: a read
-/// missed an acknowledged write. Fix: such a reply waits for an ownership confirmation.
+/// A reply from memory waits for an ownership confirmation, so it cannot miss a successor's write.
 #[tokio::test(start_paused = true)]
 async fn partitioned_owner_serves_no_reads() {
     let pair = Pair::led().await;
@@ -332,9 +331,6 @@ async fn read_waits_for_confirmation_started_after_it() {
     pair.finish().await;
 }
 
-/// Cause: every read queried the journal's Raft engine, even if the journal already knew that no
-/// other node had written. Consequence: in a cluster, this took most of a read's time. Fix: the
-/// journal reports what it knows synchronously.
 #[tokio::test(start_paused = true)]
 async fn read_skips_confirmation_if_journal_has_confirmed_ownership() {
     let pair = Pair::led().await;

@@ -232,9 +232,8 @@ async fn saga_completes_or_compensates() {
     finish(node).await;
 }
 
-/// Cause: the history's page limit counted framework events, which the history omits. Consequence:
-/// a long run of them produced an empty page, which looks like the end, although newer events
-/// followed. Fix: only returned events count.
+/// Only returned events count toward the page limit, so a run of framework events cannot produce an
+/// empty page.
 #[tokio::test(start_paused = true)]
 async fn history_continues_past_framework_events() {
     let (_, _, node) = fresh().await;
@@ -259,9 +258,7 @@ async fn history_continues_past_framework_events() {
     finish(node).await;
 }
 
-/// Cause: a command's request ID is stored with its last event, which is a framework event if the
-/// command also sets a reminder or delivers. Consequence: the history omitted the ID. Fix: it is
-/// attached to the last preceding user event.
+/// A request ID that is stored with a framework event appears on the last preceding user event.
 #[tokio::test(start_paused = true)]
 async fn history_has_request_id_of_command_that_sets_reminder() {
     let (_, _, node) = fresh().await;
@@ -277,9 +274,7 @@ async fn history_has_request_id_of_command_that_sets_reminder() {
     finish(node).await;
 }
 
-/// Cause: batches queued for the log are written as one entry, so a framework event may belong to a
-/// different command than the event before it. Consequence: the history gave that event the other
-/// command's request ID. Fix: an event that has a request ID keeps it.
+/// If several commands share a log entry, an event that has a request ID keeps it.
 #[tokio::test]
 async fn history_distinguishes_commands_written_together() {
     let (dir, wall) = (tempfile::tempdir().unwrap(), wall_clock());
@@ -352,9 +347,8 @@ async fn charge_without_outcome(world: &World, wall: &Arc<WallClock>, how_long: 
     node.kill().await;
 }
 
-/// Cause: if a release did not know the command that reports an outcome, as after a rollback, the
-/// command counted as rejected. Consequence: the outcome was dead-lettered after a few minutes, and
-/// the process stalled forever. Fix: it is kept for a release that knows the command.
+/// An outcome whose command is unknown to this release, as after a rollback, is kept instead of
+/// dead-lettered.
 #[tokio::test(start_paused = true)]
 async fn outcome_waits_for_release_that_knows_it() {
     let (world, wall) = (World::new(), wall_clock());
@@ -366,9 +360,7 @@ async fn outcome_waits_for_release_that_knows_it() {
     finish(node).await;
 }
 
-/// Cause: a command that the receiver's release could not decode was rejected before the duplicate
-/// check. Consequence: after a rollback, the sender was notified that a delivery had been
-/// dead-lettered although it had been charged. Fix: the sender gets the original reply.
+/// A duplicate gets the original reply even if the receiver's release cannot decode its command.
 #[tokio::test(start_paused = true)]
 async fn undecodable_delivery_is_still_deduplicated() {
     let (world, wall) = (World::new(), wall_clock());
@@ -411,9 +403,7 @@ async fn undeliverable_command_is_dead_lettered_without_blocking_others() {
     finish(node).await;
 }
 
-/// Cause: a command outside its receiver's command set was accepted for a delivery or a reminder.
-/// Consequence: the caller got a successful reply, but the command was never executed. Fix: the
-/// originating command is rejected.
+/// A command is rejected if it sets up a delivery or reminder outside the receiver's command set.
 #[tokio::test(start_paused = true)]
 async fn command_not_listed_by_receiver_is_rejected_immediately() {
     let (_, _, node) = fresh().await;
@@ -426,8 +416,8 @@ async fn command_not_listed_by_receiver_is_rejected_immediately() {
     finish(node).await;
 }
 
-/// Cause: a delivery waiting for a retry counted toward the limit of 16 concurrent deliveries.
-/// Consequence: 16 unreachable receivers blocked all others. Fix: only running attempts count.
+/// Only running attempts count toward the limit of concurrent deliveries, not those waiting for a
+/// retry.
 #[tokio::test(start_paused = true)]
 async fn many_undeliverable_commands_do_not_block_others() {
     let (_, _, node) = fresh().await;
@@ -441,9 +431,7 @@ async fn many_undeliverable_commands_do_not_block_others() {
     finish(node).await;
 }
 
-/// Cause: a delivery from a sender beyond the receiver's sender limit waited for capacity.
-/// Consequence: acknowledged deliveries stalled for two hours. Fix: the receiver tracks more
-/// senders until it can evict some.
+/// A receiver tracks senders beyond its limit until it can evict some.
 #[tokio::test(start_paused = true)]
 async fn deliveries_beyond_sender_limit_are_executed() {
     let (_, wall, node) = fresh_with(EntitySettings::default().senders(2)).await;
@@ -459,10 +447,7 @@ async fn deliveries_beyond_sender_limit_are_executed() {
     finish(node).await;
 }
 
-/// Cause: an entity stayed in memory for as long as it had a pending delivery, even a failing one.
-/// Consequence: one receiver that accepted nothing kept all its senders in memory, until the node,
-/// and then the next one, ran out of memory. Fix: a delivery that has been failing for some time
-/// waits in the wakeup index.
+/// A delivery that keeps failing waits in the wakeup index instead of keeping its sender in memory.
 #[tokio::test(start_paused = true)]
 async fn sender_to_unavailable_receiver_is_passivated() {
     let node = World::new().start_with(EntitySettings::default().active_limit(5)).await;
@@ -514,10 +499,8 @@ async fn reminder_fires_once_when_due_across_restarts() {
     finish(node).await;
 }
 
-/// Cause: a reminder fired as soon as it was due, even if the batch that set it was not yet
-/// committed. Consequence: if that batch was rejected, the command was in flight under a number
-/// that was then reused for another reminder, and completed that reminder without firing it. Fix:
-/// only committed reminders fire.
+/// A rejected batch frees its reminder's number for reuse, so an early firing could complete
+/// another reminder.
 #[tokio::test(start_paused = true)]
 async fn reminder_does_not_fire_before_it_is_committed() {
     let (world, _, node) = fresh().await;
@@ -535,8 +518,7 @@ async fn reminder_does_not_fire_before_it_is_committed() {
     finish(node).await;
 }
 
-/// Cause: an entity whose write was rejected treated its last reminder as handled. Consequence: it
-/// was not woken for half a minute. Fix: it restarts and checks its reminders.
+/// An entity whose write is rejected restarts and checks its reminders.
 #[tokio::test(start_paused = true)]
 async fn reminder_is_retried_soon_after_rejected_write() {
     let (world, _, node) = fresh().await;
@@ -575,10 +557,8 @@ async fn reminder_with_failing_handler_is_abandoned() {
     finish(node).await;
 }
 
-/// Cause: the batch size check ignored deliveries, and journal rejections were not counted as
-/// attempts. Consequence: the entity restarted, other callers' commands were lost with it, and a
-/// reminder repeated this forever. Fix: only the oversized command is rejected, and it is abandoned
-/// like any other failing command.
+/// A delivery or reminder whose batch is too large does not restart the entity or fail other
+/// commands.
 #[tokio::test(start_paused = true)]
 async fn oversized_command_is_rejected_alone_and_abandoned() {
     let limits = Limits { max_batch_bytes: 4096, ..Limits::default() };
@@ -597,9 +577,7 @@ async fn oversized_command_is_rejected_alone_and_abandoned() {
     finish(node).await;
 }
 
-/// Cause: when a node was at its limit of pending commands, the entity handling one of them could
-/// not be added to the wakeup index. Consequence: the command was rejected after it had been
-/// accepted, and its entity restarted. Fix: framework entities are exempt from the limit.
+/// The wakeup index is exempt from the node's limit of pending commands.
 #[tokio::test(start_paused = true)]
 async fn command_accepted_by_full_node_can_set_reminder() {
     let (world, wall) = (World::new(), wall_clock());
@@ -623,9 +601,8 @@ async fn reminder_can_set_next_reminder_at_the_limit() {
     finish(node).await;
 }
 
-/// Cause: a lowered limit also applied to the reminders that an entity already had. Consequence:
-/// none of them could set its successor, and they were abandoned after a few minutes. Fix: an
-/// entity may keep as many reminders as it has.
+/// An entity above a lowered limit may keep as many reminders as it has, so each can set its
+/// successor.
 #[tokio::test(start_paused = true)]
 async fn reminders_continue_after_limit_is_lowered() {
     let (world, wall, node) = fresh().await;
@@ -639,8 +616,7 @@ async fn reminders_continue_after_limit_is_lowered() {
     finish(node).await;
 }
 
-/// Cause: a reminder that delivers commands was subject to the outbox limit. Consequence: it waited
-/// or was abandoned, although it had been acknowledged. Fix: the limit applies only to callers.
+/// The outbox limit applies only to callers.
 #[tokio::test(start_paused = true)]
 async fn reminder_may_exceed_outbox_limit() {
     let (_, _, node) = fresh_with(EntitySettings::default().delivery_attempts(3).outbox(4)).await;

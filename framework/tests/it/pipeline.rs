@@ -76,10 +76,7 @@ async fn rejected_append_aborts_all_uncommitted_commands() {
     finish(node).await;
 }
 
-/// Cause: every write on a full disk ended the entity's incarnation, and the restart backoff grew
-/// each time. Consequence: on an entity that received writes, most reads failed and most writers
-/// got timeouts. Fix: such a write is rejected before it changes anything, and the entity keeps
-/// running.
+/// On a full disk, a write is rejected before it changes anything, and the entity keeps running.
 #[tokio::test(start_paused = true)]
 async fn full_disk_rejects_writes_but_serves_reads() {
     let (world, node, one) = one_account().await;

@@ -31,9 +31,7 @@ async fn start(network: &MemoryNetwork, n: u32, disk: &CrashDisk) -> (Arc<LogJou
     (journal, builder.register(Counter).start().await.unwrap())
 }
 
-/// Cause: the log records what is applied only with its next write. Consequence: after a crash,
-/// stale reads went back until a leader had committed those entries again. Fix: a stale read waits
-/// for that record.
+/// A stale read waits until the log has recorded its entries as applied.
 #[tokio::test(start_paused = true)]
 async fn stale_reads_do_not_go_back_after_a_power_loss() {
     let (network, disks) = (MemoryNetwork::new(), [(); 3].map(|()| CrashDisk::default()));
@@ -59,8 +57,8 @@ async fn stale_reads_do_not_go_back_after_a_power_loss() {
     }
 }
 
-/// Cause: reads returned the router's errors, which are meant for commands. Consequence: they
-/// reported that events may have been committed. Fix: those errors become `Unavailable`.
+/// A failed read returns `Unavailable`, never an error that says that events may have been
+/// committed.
 #[tokio::test(start_paused = true)]
 async fn failed_reads_have_no_effect() {
     let app = |node: NodeBuilder, _| node.register(Counter).store::<Flag>();

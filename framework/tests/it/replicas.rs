@@ -45,9 +45,6 @@ async fn snapshots_replicate_to_other_nodes() {
     three.finish().await;
 }
 
-/// Cause: events were deleted while the snapshot existed on this node only. Consequence: the entity
-/// was lost with the node, although the others had its log. Fix: a quorum must store the snapshot
-/// first.
 #[tokio::test(start_paused = true)]
 async fn events_are_kept_until_quorum_has_snapshot() {
     let three = start().await;
@@ -65,9 +62,7 @@ async fn events_are_kept_until_quorum_has_snapshot() {
     three.finish().await;
 }
 
-/// Cause: a snapshot fetched from another node was saved first and then read back. Consequence: a
-/// node whose own store rejected writes led shards but could not serve their entities. Fix: the
-/// fetched state is used directly.
+/// A fetched snapshot is used directly, so recovery works even if the local store rejects writes.
 #[tokio::test(start_paused = true)]
 async fn owner_with_failed_store_recovers_from_peer_snapshot() {
     let three = start().await;
@@ -102,9 +97,6 @@ async fn events_needed_by_older_replica_snapshot_are_kept() {
     three.finish().await;
 }
 
-/// Cause: a voter that had missed a snapshot became the owner after the events below it were
-/// deleted. Consequence: the entity was quarantined although two nodes had its full state. Fix: the
-/// owner fetches the snapshot from them.
 #[tokio::test(start_paused = true)]
 async fn owner_fetches_missing_snapshot_from_peer() {
     let three = start().await;

@@ -61,9 +61,8 @@ fn speaker(node: &Node) -> EntityRef<Speaker> {
     node.entity("one").unwrap()
 }
 
-/// Cause: the latest `dedup_count` requests kept their replies, however large. Consequence: 700
-/// replies of 100 kB exceeded the limit of a snapshot, so none was saved any more. Fix: the oldest
-/// large replies are dropped, and their request ids stay.
+/// The oldest large replies are dropped and their request IDs kept, so the snapshot stays within
+/// its limit.
 #[tokio::test(start_paused = true)]
 async fn remembered_replies_are_bounded_by_bytes() {
     const LIMIT: usize = (4 << 20) + 20_000;
@@ -101,9 +100,8 @@ async fn remembered_replies_are_bounded_by_bytes() {
     }
 }
 
-/// Cause: only a reply that was an untagged enum itself was checked, and not one that contained
-/// it. Consequence: a remote caller or a duplicate got another variant. Fix: the whole value is
-/// compared with the one that is read back.
+/// A remote caller or a duplicate never gets another variant of an untagged enum, even one nested
+/// in the reply.
 #[tokio::test(start_paused = true)]
 async fn reply_never_changes_its_variant() {
     let sent = |value| {
@@ -143,9 +141,8 @@ fn lossy_or_unordered_reply_is_sent() {
     encode_reply::<Look>(&Lossy { null: Some(json!(null)), cache: vec![1], unordered }).unwrap();
 }
 
-/// Cause: the reply to a remote read was encoded outside the guard against panics. Consequence: the
-/// entity was torn down, and the caller got the transient `Lost`. Fix: a panic is an encoding
-/// error.
+/// A panic while encoding the reply to a remote read is an encoding error, and the entity keeps
+/// running.
 #[tokio::test(start_paused = true)]
 async fn reply_that_panics_in_serde_is_a_permanent_error() {
     let two = MockCluster::start(2, millis(5), |node, _| node.register(Speaker)).await.led().await;

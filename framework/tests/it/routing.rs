@@ -75,9 +75,7 @@ async fn node_with_stale_leader_is_redirected() {
     three.finish().await;
 }
 
-/// Cause: a node decoded a command before checking who owns its shard. Consequence: during an
-/// upgrade, a sender that believed an older node led the shard got an unknown-command error, and
-/// the real owner was never tried. Fix: ownership is checked first.
+/// A node checks who owns the shard before it decodes a command.
 #[tokio::test(start_paused = true)]
 async fn older_node_redirects_unknown_command_to_owner() {
     let three = start().await;
@@ -97,10 +95,7 @@ async fn older_node_redirects_unknown_command_to_owner() {
     three.finish().await;
 }
 
-/// Cause: a node that had failed to respond was trusted again after the next one was tried. If a
-/// node and its first peer both believed in a dead leader, that leader and that peer were tried
-/// alternately forever. Consequence: commands failed on this node, and a node that knew the real
-/// leader was never tried. Fix: no node is tried twice before all have been tried once.
+/// No node is tried twice before all have been tried once.
 #[tokio::test(start_paused = true)]
 async fn leader_is_found_despite_peers_that_believe_in_dead_leader() {
     let three = start().await;
@@ -177,9 +172,7 @@ async fn commands_wait_for_leader_until_their_deadline() {
     three.finish().await;
 }
 
-/// Cause: the fate of a reply to another node was unknown, and it counted as delivered.
-/// Consequence: if callers timed out before their replies, the cluster's counters showed only one
-/// in three of them. Fix: a caller whose deadline has passed counts as no longer waiting.
+/// A reply to another node counts as late if its caller's deadline has passed.
 #[tokio::test(start_paused = true)]
 async fn late_replies_are_counted_for_local_and_remote_callers() {
     let three = led().await;
@@ -200,9 +193,7 @@ async fn late_replies_are_counted_for_local_and_remote_callers() {
     three.finish().await;
 }
 
-/// Cause: some queries about an entity were served only by the node that runs it or has a replica.
-/// Consequence: on other nodes, reading the history failed after the caller's full timeout, and
-/// clearing a quarantine reported that there was none. Fix: these queries are routed like commands.
+/// Queries about an entity, such as for its history or quarantine, are routed like commands.
 #[tokio::test(start_paused = true)]
 async fn operator_queries_work_from_any_node() {
     let three = led().await;
@@ -271,9 +262,7 @@ async fn retry_with_request_id_takes_effect_once() {
     three.finish().await;
 }
 
-/// Cause: a command that wrote no events was not remembered. Consequence: a retry, for example
-/// after a lost reply, ran its side effects and timers again. Fix: the entity remembers it while it
-/// is in memory.
+/// An entity remembers a request that wrote no events for as long as it is in memory.
 #[tokio::test(start_paused = true)]
 async fn retry_of_eventless_command_sets_timers_once() {
     let three = led().await;
@@ -298,9 +287,6 @@ async fn lost_reply_without_request_id_has_unknown_outcome() {
     three.finish().await;
 }
 
-/// Cause: a request ID alone made a command retryable. Consequence: if the entity had deduplication
-/// disabled, the command ran twice after its reply was lost. Fix: in that case it is treated like a
-/// command without an ID.
 #[tokio::test(start_paused = true)]
 async fn request_id_does_not_enable_retries_without_deduplication() {
     let three = start_with(EntitySettings::default().dedup_count(0)).await.led().await;
@@ -311,9 +297,8 @@ async fn request_id_does_not_enable_retries_without_deduplication() {
     three.finish().await;
 }
 
-/// Cause: a node that shut down reported only the shutdown to its callers, regardless of what had
-/// happened to their commands on other nodes. Consequence: the error claimed no effect although a
-/// write may have committed. Fix: the possible effect of earlier attempts is checked first.
+/// A shutdown error must not claim that a command had no effect if an earlier attempt may have
+/// committed.
 #[tokio::test(start_paused = true)]
 async fn shutdown_does_not_hide_unknown_outcome() {
     let three = led().await;
@@ -326,9 +311,6 @@ async fn shutdown_does_not_hide_unknown_outcome() {
     three.finish().await;
 }
 
-/// Cause: a command was sent only to the leader, and a leader that the other nodes can reach stays
-/// in office. Consequence: while the link between two nodes was down, one of them failed every
-/// command for shards that the other led. Fix: a node that can reach both relays the commands.
 #[tokio::test(start_paused = true)]
 async fn third_node_relays_commands_around_broken_link() {
     let three = led().await;
@@ -372,9 +354,6 @@ async fn command_waits_for_successor_of_shut_down_leader() {
     three.finish().await;
 }
 
-/// Cause: each fire-and-forget command was sent by its own task, and Tokio runs the newest task
-/// first. Consequence: commands sent in sequence arrived at another node out of order. Fix: they
-/// are sent directly from `tell`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn fire_and_forget_commands_keep_their_order() {
     let three = led().await;
@@ -392,10 +371,7 @@ async fn fire_and_forget_commands_keep_their_order() {
     three.finish().await;
 }
 
-/// Cause: a node listened for commands only after opening its snapshot store, which takes seconds
-/// per GB, although it could already be leading shards. Consequence: earlier commands were lost,
-/// and their callers waited for their full timeout. Fix: the node listens first and replies that it
-/// is not running entities yet.
+/// A node that is still opening its snapshot store replies that it is not running entities yet.
 #[tokio::test(start_paused = true)]
 async fn node_listens_before_snapshot_store_is_open() {
     let (group, wires) = (Group::new(), Wires::new());

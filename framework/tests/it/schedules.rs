@@ -144,9 +144,8 @@ async fn occurrences_missed_during_outage_run_once() {
     finish(node).await;
 }
 
-/// Cause: a node that was shutting down accepted no commands, not even from its own schedules.
-/// Consequence: an occurrence that finished meanwhile was not recorded as complete, and the next
-/// owner ran it again. Fix: it gets time to finish while the node is still serving.
+/// A running occurrence gets time to finish while the node is still serving, so the next owner does
+/// not repeat it.
 #[tokio::test(start_paused = true)]
 async fn occurrence_finishing_during_shutdown_is_recorded() {
     let (test, group) = (Test::new(), Group::new());
@@ -183,9 +182,8 @@ async fn missed_occurrences_can_be_skipped() {
     finish(node).await;
 }
 
-/// Cause: an occurrence counted as missed if its node, although running and waiting for it, read
-/// the clock slightly later than `skip_missed` allows. Consequence: with a short limit, occurrences
-/// were skipped at random. Fix: an occurrence that was being waited for does not count as missed.
+/// An occurrence that a running node waits for is not missed, even if the node wakes later than
+/// `skip_missed` allows.
 #[tokio::test(start_paused = true)]
 async fn awaited_occurrence_is_not_skipped() {
     let (test, world) = (Test::new(), World::new());
@@ -254,9 +252,8 @@ async fn schedule_runs_in_its_time_zone() {
     assert_err!(builder.start().await, NodeError::UnknownTimeZone { name, .. } if name == "n");
 }
 
-/// Cause: if an occurrence's completion could not be recorded, as on a full disk, its singleton was
-/// restarted. Consequence: it ran the occurrence again and again. Fix: it keeps retrying to record
-/// the completion.
+/// A schedule keeps trying to record an occurrence's completion instead of restarting its
+/// singleton.
 #[tokio::test(start_paused = true)]
 async fn completed_occurrence_is_not_rerun_on_full_disk() {
     let test = Test::new();
@@ -272,10 +269,8 @@ async fn completed_occurrence_is_not_rerun_on_full_disk() {
     node.shutdown().await;
 }
 
-/// Cause: an occurrence that ran while a clock was far ahead marked all earlier occurrences as
-/// settled. Consequence: after the clock was corrected, nothing ran until that time, with no
-/// warning and no remedy. Fix: a log message, and a method that resets the schedule to the current
-/// time.
+/// An occurrence that runs while the clock is far ahead settles all earlier ones, until a reset
+/// returns the schedule to the current time.
 #[tokio::test(start_paused = true)]
 async fn schedule_blocked_by_clock_jump_can_be_reset() {
     let (test, world) = (Test::new(), World::new());
@@ -293,9 +288,8 @@ async fn schedule_blocked_by_clock_jump_can_be_reset() {
     finish(node).await;
 }
 
-/// Cause: a failing occurrence that was started by a clock far ahead was retried until its
-/// successor was due. Consequence: the schedule could not be reset before that time. Fix: it is
-/// abandoned if other occurrences precede it.
+/// A failing occurrence started by a clock that is far ahead is abandoned if other occurrences
+/// precede it.
 #[tokio::test(start_paused = true)]
 async fn schedule_failing_during_clock_jump_can_be_reset() {
     let (test, world) = (Test::new(), World::new());

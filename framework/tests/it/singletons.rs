@@ -116,11 +116,8 @@ async fn killed_node_drops_its_singleton() {
     finish(pair.nodes[1].clone()).await;
 }
 
-/// A singleton that fails, panics or returns is restarted with exponential backoff.
-///
-/// Cause: all runs within one leadership shared a token. Consequence: a late request from a failed
-/// run was accepted alongside those of the next run. Fix: each run has a higher token than the
-/// previous one.
+/// A singleton that fails, panics or returns is restarted with exponential backoff. Each run has a
+/// higher token than the previous one.
 #[tokio::test(start_paused = true)]
 async fn finished_singleton_is_restarted() {
     let (group, seen) = (Group::new(), Arc::new(Seen::default()));
@@ -222,9 +219,6 @@ async fn workers_spread_over_shards_and_shard_workers_run_once_per_shard() {
     node.shutdown().await;
 }
 
-/// Cause: a node whose log had failed permanently believed that it owned its shards. Consequence: a
-/// singleton that did not check for shutdown kept running alongside the one started by another
-/// node. Fix: it is stopped as if the shard had been lost.
 #[tokio::test(start_paused = true)]
 async fn node_with_failed_log_runs_no_singleton() {
     let seen = Arc::new(Seen::default());

@@ -59,9 +59,7 @@ async fn snapshots_are_taken_after_commit_and_used_for_recovery() {
     finish(node).await;
 }
 
-/// Cause: snapshots were taken only after writes. Consequence: an entity that was only read
-/// replayed all of its events at every start. Fix: a snapshot that is due is taken after the
-/// replay.
+/// A snapshot that is due is taken after the replay, even if the entity is only read.
 #[tokio::test(start_paused = true)]
 async fn snapshot_is_taken_after_long_replay() {
     let world = World::new();
@@ -99,9 +97,6 @@ async fn snapshot_requested_by_replayed_event_is_taken() {
     finish(node).await;
 }
 
-/// Cause: the snapshot of a rejected batch was saved anyway. Consequence: the entity recovered a
-/// state that was never committed, or failed to recover. Fix: the snapshot is discarded with its
-/// batch.
 #[tokio::test(start_paused = true)]
 async fn snapshot_of_rejected_batch_is_discarded() {
     let (world, node, one) = one_account_with(every_five()).await;
@@ -196,10 +191,8 @@ fn slow(world: &World, read: Arc<Notify>) -> Arc<SlowSnapshots> {
     Arc::new(SlowSnapshots { store, load_time, read: Some(read) })
 }
 
-/// Cause: an entity can be passivated while its snapshot is being saved. If it was reactivated
-/// immediately, it looked for a snapshot before the save, and for events after those covered by it
-/// were deleted. Consequence: if no other node could supply a snapshot, the entity was quarantined
-/// although nothing was missing. Fix: it looks for a snapshot again.
+/// An entity that is reactivated during a save looks for a snapshot again if it finds its events
+/// deleted.
 #[tokio::test(start_paused = true)]
 async fn entity_can_recover_while_its_snapshot_is_being_saved() {
     let world = World::new();
@@ -243,9 +236,7 @@ handler!(Session, Close, |_, close, _| {
     if close.leave { effect.passivate() } else { effect }
 });
 
-/// Cause: a snapshot requested while another was being saved was never taken. Consequence: if no
-/// event followed, as at the end of a session, the old events were kept forever. Fix: it is taken
-/// after the other save, or at passivation.
+/// The snapshot is taken after the other save or at passivation, even if no event follows.
 #[tokio::test(start_paused = true)]
 async fn snapshot_requested_during_save_is_taken_later() {
     let world = World::new();
@@ -281,9 +272,7 @@ async fn snapshot_of_other_state_version_is_not_decoded_as_current() {
     finish(node).await;
 }
 
-/// Cause: a replica whose log lagged behind a snapshot sent by another node treated the events in
-/// between as missing. Consequence: stale reads failed on that node. Fix: the snapshot serves as
-/// its newest state.
+/// A snapshot that is ahead of a replica's log serves as its newest state for stale reads.
 #[tokio::test(start_paused = true)]
 async fn lagging_replica_serves_reads_from_snapshot() {
     let world = World::new();

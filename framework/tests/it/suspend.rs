@@ -1,7 +1,6 @@
 //! Tests of locks, singletons and leader work on a machine that is suspended.
 //!
-//! Cause: leases were timed only by the monotonic clock, which stops during a suspend. Consequence:
-//! a resumed node acted on leases that other nodes had taken over. Fix: suspended time counts too.
+//! Suspended time counts against leases, although the monotonic clock stops during a suspend.
 
 use std::pin::pin;
 

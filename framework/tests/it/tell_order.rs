@@ -78,9 +78,7 @@ fn up_to(end: u32) -> Vec<u32> {
     (0..end).collect()
 }
 
-/// Cause: each `tell` was retried alone, and one in the owner's own mailbox not at all.
-/// Consequence: while a shard moved, tells were reordered or lost, and an `ask` overtook them. Fix:
-/// a node sends its commands for an entity through one queue.
+/// While a shard moves, tells are neither reordered nor lost, and an `ask` does not overtake them.
 #[tokio::test(start_paused = true)]
 async fn commands_keep_their_order_while_the_owner_changes() {
     let three = led().await;
@@ -100,9 +98,7 @@ async fn commands_keep_their_order_while_the_owner_changes() {
     three.finish().await;
 }
 
-/// Cause: a `tell` from another node had the deadline of an `ask`, and one from the owner was
-/// dropped when the shard moved. Consequence: stashed tells were lost. Fix: a `tell` has no
-/// deadline, and its sender keeps it until it has been executed.
+/// A `tell` has no deadline, and its sender keeps it until it has been executed.
 #[tokio::test(start_paused = true)]
 async fn stashed_tell_waits_without_limit_and_follows_its_entity() {
     let three = led().await;
@@ -125,9 +121,7 @@ async fn stashed_tell_waits_without_limit_and_follows_its_entity() {
     three.finish().await;
 }
 
-/// Cause: a full mailbox on another node dropped a `tell` that had been accepted, and the only
-/// limit was that of the whole node. Consequence: a slow entity lost tells. Fix: they wait at their
-/// sender, up to a limit for each entity.
+/// Tells for a full mailbox wait at their sender, up to a limit for each entity.
 #[tokio::test(start_paused = true)]
 async fn tells_are_pipelined_and_wait_for_a_full_mailbox() {
     let three = led_with(EntitySettings::default().mailbox(200)).await;
@@ -144,8 +138,8 @@ async fn tells_are_pipelined_and_wait_for_a_full_mailbox() {
     three.finish().await;
 }
 
-/// Cause: a transaction's steps go to the head of a mailbox. Consequence: they overtook their
-/// sender's tells. Fix: a transaction first waits for an empty command that follows those tells.
+/// A transaction must not overtake its sender's tells, although its steps go to the head of a
+/// mailbox.
 #[tokio::test(start_paused = true)]
 async fn transaction_follows_earlier_tells_unless_they_are_stashed() {
     let three = led().await;
@@ -164,8 +158,6 @@ async fn transaction_follows_earlier_tells_unless_they_are_stashed() {
     three.finish().await;
 }
 
-/// Cause: a `send` to a full mailbox waited only if its receiver was on another node. Consequence:
-/// whether a burst was lost depended on placement. Fix: it waits on the same node too.
 #[tokio::test(start_paused = true)]
 async fn sends_wait_for_a_full_mailbox_on_their_own_node() {
     let settings = EntitySettings::default().mailbox(4);
@@ -180,8 +172,7 @@ async fn sends_wait_for_a_full_mailbox_on_their_own_node() {
     three.finish().await;
 }
 
-/// Cause: the delay between retries grew although tells were being executed. Consequence: a small
-/// mailbox took about a dozen remote tells per second. Fix: each result resets the delay.
+/// Each result resets the delay between retries of remote tells.
 #[tokio::test(start_paused = true)]
 async fn small_mailbox_takes_tells_as_fast_as_it_empties() {
     let three = led_with(EntitySettings::default().mailbox(4)).await;
@@ -276,9 +267,7 @@ async fn tell_that_vanishes_does_not_block_later_commands() {
     three.finish().await;
 }
 
-/// Cause: an entity waited for a recovery permit only while the caller of an `ask` did.
-/// Consequence: a burst of tells to many entities was mostly dropped. Fix: it also waits for a
-/// `tell`.
+/// An entity waits for a recovery permit for a `tell`, as it does for the caller of an `ask`.
 #[tokio::test(start_paused = true)]
 async fn tell_waits_for_a_slow_recovery() {
     let world = World::new();

@@ -178,9 +178,8 @@ async fn conflicting_transactions_do_not_wait_for_each_other() {
     }
 }
 
-/// Cause: an entity prepared events that the journal rejects because a tag is too long.
-/// Consequence: the others committed, while this one stayed locked forever with its part unapplied.
-/// Fix: it validates the events before preparing.
+/// An entity refuses to prepare events that the journal would reject, such as those with a tag that
+/// is too long.
 #[tokio::test(start_paused = true)]
 async fn unwritable_events_are_not_prepared() {
     for together in [true, false] {
@@ -192,9 +191,8 @@ async fn unwritable_events_are_not_prepared() {
     }
 }
 
-/// Cause: an entity locked by an earlier attempt of the same transaction was reported as locked by
-/// another transaction. Consequence: the error claimed that nothing was executed, and then the
-/// earlier attempt committed. Fix: the entity reports the earlier attempt.
+/// An entity locked by an earlier attempt of the same transaction reports that attempt, which may
+/// still commit.
 #[tokio::test(start_paused = true)]
 async fn retry_that_meets_first_attempt_has_unknown_outcome() {
     for together in [true, false] {
@@ -278,9 +276,8 @@ async fn retry_returns_original_replies() {
     }
 }
 
-/// Cause: cross-shard transactions were deduplicated by request ID alone. Consequence: a
-/// transaction that reused an ID for other entities was acknowledged without moving anything. Fix:
-/// it counts as a different transaction.
+/// A cross-shard transaction that reuses a request ID for other entities counts as a different
+/// transaction.
 #[tokio::test(start_paused = true)]
 async fn request_id_can_be_reused_for_other_entities() {
     for together in [true, false] {
@@ -303,8 +300,6 @@ async fn request_id_can_be_reused_for_other_entities() {
     }
 }
 
-/// Cause: coordinators stayed in memory as long as user entities. Consequence: every cross-shard
-/// transaction held 12 KB for two minutes. Fix: they are passivated after a few seconds.
 #[tokio::test(start_paused = true)]
 async fn coordinators_are_passivated_quickly() {
     use metrics_util::debugging::{DebugValue, DebuggingRecorder};
@@ -353,9 +348,7 @@ async fn read_only_participant_cannot_veto_committed_transaction() {
     finish(node).await;
 }
 
-/// Cause: on a single shard each entity remembers the request separately, and a busy one forgets it
-/// first. Consequence: a retry never learned the outcome, and once all had forgotten it, the next
-/// retry paid again. Fix: one entity that remembers it is enough.
+/// On a single shard, a retry is recognized as long as any of its entities remembers the request.
 #[tokio::test(start_paused = true)]
 async fn one_entity_remembering_the_request_is_enough() {
     // If it forgot the request, the payer would veto for lack of funds, and the payee would accept
@@ -414,9 +407,8 @@ async fn invalid_transactions_are_rejected() {
     }
 }
 
-/// Cause: on a single shard, a command that its entity does not accept was detected at the shard's
-/// owner, before the check for an earlier run. Consequence: with a request ID, every run ended with
-/// an unknown outcome. Fix: it is rejected before any entity is contacted.
+/// A command that its entity does not accept is rejected before any entity is contacted, so the
+/// outcome is certain.
 #[tokio::test(start_paused = true)]
 async fn unaccepted_command_is_rejected_immediately() {
     let world = World::new();
@@ -450,10 +442,8 @@ async fn rejected_earlier_batch_aborts_the_attempt() {
     }
 }
 
-/// Cause: a read-only participant had a batch waiting for its shard's wakeup index, and the journal
-/// checks nothing for a participant that writes nothing. Consequence: if that batch was rejected,
-/// the others had written based on a state that never existed. Fix: no command of a transaction is
-/// evaluated on such a state.
+/// A transaction must not read a state whose batch still waits for the wakeup index, because that
+/// batch may be rejected.
 #[tokio::test(start_paused = true)]
 async fn state_waiting_for_wakeup_index_is_not_read() {
     let (world, node, ref a, ref b) = funded_and_active(true, 3).await;
@@ -553,9 +543,8 @@ async fn any_node_runs_a_transaction() {
     }
 }
 
-/// Cause: a prepared entity waited for the decision for the whole transaction's timeout.
-/// Consequence: if the caller's node died, the entity served no commands for that long, be it a
-/// minute or forever. Fix: each attempt is limited to a few seconds.
+/// Each attempt is limited to a few seconds, so prepared entities are unlocked soon after the
+/// caller's node dies.
 #[tokio::test(start_paused = true)]
 async fn long_timeout_does_not_keep_entities_locked_without_driver() {
     let three = three_nodes().await;
@@ -579,9 +568,8 @@ async fn long_timeout_does_not_keep_entities_locked_without_driver() {
     three.finish().await;
 }
 
-/// Cause: on a single shard, a ready entity stayed locked until the others were ready, for the
-/// whole transaction's timeout. Consequence: if one of them was waiting to restart after a failure,
-/// the others served no commands. Fix: each attempt is limited to a few seconds.
+/// Each attempt is limited to a few seconds, so a participant that waits to restart does not keep
+/// the others locked.
 #[tokio::test(start_paused = true)]
 async fn long_timeout_does_not_keep_entities_locked_for_unready_participant() {
     let (world, minute) = (World::new(), 60 * SECOND);
@@ -598,9 +586,7 @@ async fn long_timeout_does_not_keep_entities_locked_for_unready_participant() {
     finish(node).await;
 }
 
-/// Cause: a node that was shutting down did not send the decision. Consequence: entities on other
-/// nodes served no commands until they queried it, seconds later. Fix: it sends the decision to
-/// each of them once.
+/// A node that is shutting down sends the decision to each participant once.
 #[tokio::test(start_paused = true)]
 async fn driver_shutdown_leaves_no_entity_locked() {
     let three = three_nodes().await;
@@ -620,9 +606,7 @@ async fn driver_shutdown_leaves_no_entity_locked() {
     three.finish().await;
 }
 
-/// Cause: after a retry was rejected, the driver queried whether an earlier attempt had committed
-/// meanwhile, and treated a failed query as a no. Consequence: the error claimed that nothing was
-/// executed although the money had moved. Fix: the outcome is reported as unknown.
+/// If a retry is rejected and the query about earlier attempts fails, the outcome is unknown.
 #[tokio::test(start_paused = true)]
 async fn rejection_is_certain_only_if_no_earlier_attempt_committed() {
     let three = three_nodes().await;
@@ -668,10 +652,7 @@ async fn leadership_change_during_transaction() {
     }
 }
 
-/// Cause: an attempt with an unknown outcome was followed by one that found no leader, and only the
-/// latter's error was reported. Consequence: the error claimed that nothing had happened although
-/// the first attempt had committed. The cluster simulation found this as a rejected transfer that
-/// had taken effect.
+/// A later attempt that finds no leader must not hide that an earlier attempt may have committed.
 #[tokio::test(start_paused = true)]
 async fn unknown_outcome_of_earlier_attempt_is_reported() {
     let three = three_nodes().await;
@@ -687,10 +668,7 @@ async fn unknown_outcome_of_earlier_attempt_is_reported() {
     three.finish().await;
 }
 
-/// Cause: on a single shard only the entities know whether a request was executed, and a run that
-/// did not reach them reported only its own failure. Consequence: a caller that had lost the reply
-/// and retried with the same ID concluded that nothing had happened, and would have paid twice.
-/// Fix: the outcome is reported as unknown.
+/// On a single shard, only the entities know whether a request was executed.
 #[tokio::test(start_paused = true)]
 async fn run_that_reaches_no_entity_has_unknown_outcome() {
     let three = three_nodes().await;
@@ -731,9 +709,6 @@ async fn veto_is_not_final_if_another_entity_may_remember_the_request() {
     finish(node).await;
 }
 
-/// Cause: a request ID alone made a transaction retryable. Consequence: if the writing entity had
-/// deduplication disabled, the transaction ran twice after its reply was lost. Fix: it is retried
-/// only if all entities deduplicate.
 #[tokio::test(start_paused = true)]
 async fn transaction_is_not_retried_unless_all_entities_deduplicate() {
     let world = World::new();
@@ -754,9 +729,7 @@ async fn transaction_is_not_retried_unless_all_entities_deduplicate() {
     finish(node).await;
 }
 
-/// Cause: a transaction ran on its caller's runtime. Consequence: if that runtime was paused after
-/// the caller had timed out, the entities of a single-shard transaction stayed locked forever; if
-/// it had shut down, they could miss the commit. Fix: it runs on the node's runtime.
+/// A transaction runs on the node's runtime, not on its caller's.
 #[test]
 fn paused_or_dropped_caller_runtime_leaves_no_entity_locked() {
     use tokio::runtime::Builder;
@@ -787,9 +760,6 @@ fn paused_or_dropped_caller_runtime_leaves_no_entity_locked() {
     }
 }
 
-/// Cause: on a single shard, every error was attributed to the entity that the transaction was sent
-/// to. Consequence: it named the first participant, whichever had failed. Fix: the shard's owner
-/// reports which one it was.
 #[tokio::test(start_paused = true)]
 async fn failure_names_the_participant_that_failed() {
     let three = three_nodes().await;
@@ -809,9 +779,7 @@ async fn failure_names_the_participant_that_failed() {
     three.finish().await;
 }
 
-/// Cause: the owner did not report whose append had failed. Consequence: the error named the first
-/// participant, even one that wrote nothing. Fix: it names the entity that the journal does, or
-/// else the first that writes.
+/// The error names the entity that the journal names, or else the first participant that writes.
 #[tokio::test(start_paused = true)]
 async fn failed_append_names_its_participant() {
     let three = three_nodes().await;
@@ -853,9 +821,8 @@ async fn coordinators(journal: &MemoryJournal) -> (Vec<EntityId>, Vec<Arc<str>>)
     (ids, names)
 }
 
-/// Cause: each transaction had a coordinator of its own, and a journal never forgets an entity.
-/// Consequence: transactions without a request ID left keys and events that nothing would read
-/// again. Fix: they share coordinators, which forget a decision once every participant has it.
+/// Transactions without a request ID share coordinators, which forget a decision once every
+/// participant has it.
 #[tokio::test(start_paused = true)]
 async fn finished_transactions_leave_nothing_behind() {
     let (world, node, ref a, ref b) = funded(false, 1_000).await;

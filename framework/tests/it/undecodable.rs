@@ -61,9 +61,7 @@ handler!(Book, Planned, |_, Planned { what, .. }, _| {
     Self::persist(Noted::Typed { what: what.as_i64().unwrap() }).no_reply()
 });
 
-/// Cause: anything that encoded was written, and events were deleted for snapshots that had never
-/// been test-decoded. Consequence: an entity containing a `serde_json::Value` was lost at recovery.
-/// Fix: such an event is rejected, and such a snapshot is not taken.
+/// An event that cannot be decoded again is rejected, and such a snapshot is not taken.
 #[tokio::test(start_paused = true)]
 async fn undecodable_values_are_not_stored() {
     let world = World::new();

@@ -1,7 +1,7 @@
 //! Untagged enums whose variants have the same JSON, inside other values.
 //!
-//! Cause: values were compared only through serde, which does not name such a variant. Consequence:
-//! `Ok(Points(5))` arrived as `Ok(Cents(5))`. Fix: their `Debug` output is compared too.
+//! `Ok(Points(5))` must not arrive as `Ok(Cents(5))`. Serde does not name such variants, so the
+//! values' `Debug` output is compared too.
 
 use duractor::{Json, decode_reply, encode_reply};
 

@@ -645,10 +645,8 @@ fn position_of(index: Option<u64>) -> Position {
 mod tests {
     use super::*;
 
-    /// Cause: a restarted replica did not wait if its disk recorded a single voter, even if that
-    /// was another node. Consequence: a replica that had since become a voter could help elect a
-    /// new leader while the old one still served reads under its lease. Fix: only the sole voter
-    /// itself skips the wait.
+    /// A restarted replica waits out the leader's lease if the single voter on its disk is another
+    /// node.
     #[test]
     fn only_sole_voter_skips_restart_wait() {
         let stored = |voters: &[u64]| {

@@ -327,9 +327,7 @@ mod tests {
         }
     }
 
-    /// Cause: a cancelled wait stayed registered until the value changed. Consequence: if the value
-    /// rarely changed, each iteration of a `select!` loop leaked a waiter. Fix: cancelled waits are
-    /// unregistered.
+    /// Waiters are woken in the order of their first poll, and a cancelled wait is unregistered.
     #[test]
     fn waiters_are_woken_in_fifo_order() {
         let (sender, receiver) = FairWatch::channel(0);

@@ -588,8 +588,7 @@ mod tests {
     use super::*;
     use crate::id::Position;
 
-    /// Cause: an entry's index was not validated. Consequence: an index above 2^48 aliased another
-    /// entry's positions in the log. Fix: such a message is malformed.
+    /// An index above 2^48 would alias another entry's positions, so its message is malformed.
     #[test]
     fn index_beyond_position_range_is_rejected() {
         let read = |index| {

@@ -83,9 +83,7 @@ impl DiskFile for CacheMissFile {
     }
 }
 
-/// Cause: a replay that hit a cache miss restarted from the beginning and forgot where the entity's
-/// events end. Consequence: it read to the end and then missed events. Fix: the replay keeps what
-/// it has learned about the files.
+/// After a cache miss, a replay keeps what it has learned about where the entity's events end.
 #[tokio::test]
 async fn replay_continues_after_cache_miss() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -263,9 +261,7 @@ async fn log_reopens_after_unclean_shutdown() {
     assert_eq!(replay(&reopened, "a").await.expect("readable"), [b"first"]);
 }
 
-/// Cause: if a log's files were deleted, a new log was created. Consequence: a replica rejoined
-/// having forgotten its acknowledged entries and its vote. Fix: opening fails if the caller expects
-/// a specific log id.
+/// Opening fails if the caller expects a specific log ID and the log's files are missing.
 #[tokio::test]
 async fn missing_log_with_known_id_is_not_recreated() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -285,9 +281,8 @@ async fn missing_log_with_known_id_is_not_recreated() {
     }
 }
 
-/// Cause: a node forced to be the only voter continued with the next term that it knew, while the
-/// lost nodes may have used later ones. Consequence: writer epochs were reused and fencing tokens
-/// went backwards. Fix: many terms are skipped.
+/// A node forced to be the only voter skips many terms, so that it reuses no epoch or fencing token
+/// of the lost nodes.
 #[tokio::test]
 async fn forced_single_voter_skips_epochs_of_lost_nodes() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -470,9 +465,7 @@ async fn newer_format_is_rejected() {
     assert!(rejected.to_string().contains("it has format version 9"), "{rejected}");
 }
 
-/// Cause: a frame of an unknown kind was treated as failing verification. Consequence: downgrading
-/// after a crash discarded the newer release's last writes as a torn tail. Fix: the valid checksum
-/// identifies the frame, and opening the log fails.
+/// A frame of an unknown kind with a valid checksum makes opening the log fail.
 #[tokio::test]
 async fn frame_from_later_release_is_not_a_torn_tail() {
     let (dir, mut bytes) = three_events().await;
@@ -512,9 +505,8 @@ async fn second_process_cannot_open_the_log() {
     assert!(!run().status.success(), "shutdown should release the lock");
 }
 
-/// Cause: on a full disk, segment creation was repeated and wrote until no space was left.
-/// Consequence: other writers briefly had no space either, once per second. Fix: free space is
-/// checked first.
+/// Free space is checked before a segment is created, so the attempt does not use up what other
+/// writers need.
 #[test]
 fn free_space_check_reports_full_disk() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -523,9 +515,7 @@ fn free_space_check_reports_full_disk() {
     StdDisk.check_space(dir.path(), 1).expect("one byte is free");
 }
 
-/// Cause: the log keeps all its files open, and the usual soft limit is 1,024 per process.
-/// Consequence: a log of about 230 GB stopped accepting writes and could not be reopened. Fix: the
-/// soft limit is raised to the hard limit.
+/// The log keeps all its files open, so it raises the soft limit to the hard limit.
 #[tokio::test]
 async fn opening_raises_the_open_file_limit() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -540,8 +530,6 @@ async fn opening_raises_the_open_file_limit() {
     assert!(raised == maximum || is_capped, "{raised:?} of {maximum:?}");
 }
 
-/// Cause: the directory and files were created with default permissions. Consequence: every user on
-/// the machine could read all events. Fix: only the owner has access.
 #[tokio::test]
 async fn log_files_are_accessible_only_to_their_owner() {
     use std::os::unix::fs::PermissionsExt;

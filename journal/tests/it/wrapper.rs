@@ -223,9 +223,7 @@ impl Provider for MinimalLog {
     }
 }
 
-/// Cause: the default `follow` stopped at the last record, which is before the wrapped journal's
-/// `end`. Consequence: queries and backlogs never ended. Fix: it advances with the wrapped
-/// journal's pages.
+/// The default `follow` advances past the last record to the wrapped journal's `end`.
 mod minimal {
     duractor_journal::journal_contract!(super::MinimalLog);
 }

@@ -234,10 +234,8 @@ async fn valid_snapshots_are_salvaged_from_damaged_file() {
     assert_eq!(open(&disk).await.expect("opens").damaged(), 0);
 }
 
-/// Cause: an unreadable page was treated as empty and stayed that way in redb's cache. Consequence:
-/// after one failed read, entities with deleted events were quarantined until their node restarted,
-/// although their snapshots were intact. Fix: such a load returns an error, and the file is
-/// reopened.
+/// A load that hits an unreadable page returns an error, and the file is reopened to clear redb's
+/// cache.
 #[tokio::test]
 async fn failed_reads_return_errors_and_recover() {
     silence_redb_panics();
@@ -274,9 +272,8 @@ mod slow {
         damaged_stores(DEEP_KEYS, &ALL_DAMAGE, 0..30).await;
     }
 
-    /// Cause: redb is not notified of a full disk, so a damaged store was copied to the end.
-    /// Consequence: data that did not fit on disk filled the memory. Fix: the copy stops at the
-    /// first part that does not fit.
+    /// The copy of a damaged store stops at the first part that does not fit, instead of filling
+    /// memory.
     #[tokio::test]
     #[ignore = "slow; .ci/full runs it"]
     async fn salvage_stops_immediately_on_full_disk() {

@@ -44,9 +44,8 @@ async fn assert_complete(store: &RedbSnapshots, what: &str) {
     store.shutdown().await;
 }
 
-/// Cause: after a crash, redb takes damage to its last commit for a torn write and returns to the
-/// previous commit. Consequence: one flipped bit silently undid an acknowledged save. Fix: an empty
-/// commit follows every change, so both commits hold it.
+/// Damage to the last commit must not silently undo an acknowledged save, although redb treats it
+/// as a torn write.
 ///
 /// The damaged pages include redb's free lists, which abort the process if redb uses them
 /// unverified.

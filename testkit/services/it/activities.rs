@@ -553,9 +553,7 @@ mod slow {
         assert!(keys == 20 && all > 50, "{all} attempts with {keys} keys");
     }
 
-    /// Cause: an entity that was passivated postponed the wakeup that its activity had just
-    /// requested. Consequence: its call waited for ten minutes. Fix: a wakeup that is due is not
-    /// postponed.
+    /// Passivation does not postpone a wakeup that is due.
     #[test]
     #[ignore = "slow; .ci/full runs it"]
     fn parked_call_runs_although_its_entity_is_evicted_during_the_wakeup() {

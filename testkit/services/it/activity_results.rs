@@ -143,8 +143,7 @@ async fn fail_call(node: &Node) -> String {
     last_error.unwrap()
 }
 
-/// Cause: a result that the entity rejected was a failed attempt that no limit applied to.
-/// Consequence: a successful activity ran forever. Fix: the entity receives a failure instead.
+/// The entity receives a failure in place of a result that it cannot store.
 #[test]
 fn reply_that_cannot_be_stored_ends_its_call_after_one_attempt() {
     for settings in [ActivitySettings::default(), thrice()] {

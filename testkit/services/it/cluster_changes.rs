@@ -8,10 +8,8 @@ use crate::{
     growing::{TIMEOUT, sim},
 };
 
-/// Cause: the leader of shard 0 lost its quorum with an uncommitted drain in its log. After
-/// regaining it, the leader responded to operators from the state without that drain.
-/// Consequence: a node was reported as resumed but stayed drained. Fix: after an event with an
-/// unknown outcome, no decision is made until the outcome is known.
+/// The leader of shard 0 loses its quorum with an uncommitted drain in its log, and must decide
+/// nothing until the drain's outcome is known.
 #[test]
 fn no_decision_follows_a_change_with_an_unknown_outcome() {
     passes(sim(2).shards(1), 1, async |world: World| {

@@ -92,8 +92,6 @@ async fn fill(world: &World, node: u32, shards: u16) {
     }
 }
 
-/// Cause: a slow log was noticed late, and its shards were transferred one at a time, each waiting
-/// for the slow disk. Consequence: four shards took 21 s to move. Fix: they move together.
 #[test]
 fn slow_node_gives_up_its_shards_together() {
     run(SHARDS, async |world: World| {
@@ -138,8 +136,7 @@ fn slow_node_steps_down_from_its_shards_together() {
     });
 }
 
-/// Cause: `history` waited for the local replica, which cannot catch up on a full disk.
-/// Consequence: it hung until its timeout and then failed. Fix: it asks the owner.
+/// `history` asks the owner, because the local replica cannot catch up on a full disk.
 #[test]
 fn node_with_full_disk_gives_up_its_shards_and_still_serves_reads() {
     run(6, async |world: World| {
@@ -188,9 +185,7 @@ async fn await_claims(world: &World, failures: u32) {
     world.until(&format!("{failures} failures are survived"), secs(60), agree).await;
 }
 
-/// Cause: every reachable voter counted as working. Consequence: with one of three disks full, the
-/// cluster claimed to survive a failure that would have stopped all writes, and allowed a drain.
-/// Fix: only voters that can acknowledge writes count.
+/// Only voters that can acknowledge writes count toward fault tolerance and the safety of a drain.
 #[test]
 fn full_disk_is_no_working_replica() {
     run(3, async |world: World| {

@@ -173,8 +173,8 @@ fn node_that_was_replaced_or_wiped_becomes_ready_while_rebalancing_is_paused() {
     }
 }
 
-/// Cause: only the admin API starts backups and the replication between sites. Consequence: a node
-/// that was started without it ignored `backup.url` and `site.*`, and was ready. Fix: it is not.
+/// Only the admin API starts backups and site replication, so a node that has `backup.url` or
+/// `site.*` but no admin API is not ready.
 #[test]
 fn node_without_a_configured_component_is_not_ready() {
     for (key, value) in [("backup.url", "file:///backups"), ("site.name", "east")] {

@@ -66,9 +66,8 @@ async fn expect_waiting_for(world: &World, absent: &str) {
     assert!(status.problems[0].starts_with(&expected), "{:?}", status.problems);
 }
 
-/// Cause: node 1 discarded the damaged write as a torn tail. Consequence: it elected a leader with
-/// node 3, which erased the write from node 2 as well. Fix: the durability mark lets node 1 report
-/// the damage, so it rejoins with an empty disk.
+/// The durability mark lets node 1 report the damage and rejoin with an empty disk, instead of
+/// discarding the write as a torn tail.
 #[test]
 fn write_that_is_damaged_after_idle_time_survives() {
     passes(sim(), 1, async |world: World| {

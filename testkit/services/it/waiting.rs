@@ -314,8 +314,8 @@ fn operator_can_end_a_call_although_the_mailbox_is_crowded() {
     }
 }
 
-/// Cause: commands waited for an exclusive call whose result the entity could not handle.
-/// Consequence: they all timed out, and nothing named the cause. Fix: asks fail with that cause.
+/// Asks fail with the cause if they wait for an exclusive call whose result the entity cannot
+/// handle.
 #[test]
 fn blocked_entity_names_the_cause_and_an_operator_frees_it() {
     for (cents, cause) in [(PANICS, "a bug"), (LOOKS_FOR_EVER, "its lookup took longer")] {

@@ -141,9 +141,6 @@ async fn checkout_ships_or_is_fully_compensated() {
     node.shutdown().await;
 }
 
-/// Cause: a checkout could start only if there had been none before. Consequence: an order whose
-/// customer had insufficient funds could never be bought, although it was still open. Fix: a
-/// rejected checkout can be restarted.
 #[tokio::test]
 async fn rejected_checkout_can_be_retried() {
     let dir = tempfile::tempdir().unwrap();
@@ -241,9 +238,7 @@ async fn sent(checkout: &EntityRef<Checkouts>) -> Vec<String> {
     deliveries.into_iter().map(|delivery| delivery.command).collect()
 }
 
-/// Cause: a step that was executed but replied in a version unknown to this release, as during an
-/// upgrade, was treated as rejected. Consequence: the money stayed reserved, or the order paid,
-/// forever. Fix: such a step is compensated too.
+/// A step that replies in an unknown version, as during an upgrade, may have been executed.
 #[tokio::test]
 async fn step_with_undecodable_reply_is_compensated() {
     let dir = tempfile::tempdir().unwrap();
@@ -300,8 +295,6 @@ async fn emptied(node: &Node, notices: u64) {
     until(async || outbox.ask(CountNotices).await.unwrap(), |it| *it == (notices, 0)).await;
 }
 
-/// Cause: the mailer ran only if a receiver was configured. Consequence: without one, notices
-/// accumulated forever. Fix: it always runs.
 #[tokio::test]
 async fn outbox_is_emptied_without_a_receiver() {
     let dir = tempfile::tempdir().unwrap();

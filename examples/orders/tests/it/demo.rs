@@ -96,9 +96,6 @@ async fn server_stops_on_sigterm_and_holds_port_and_directory_exclusively() {
     terminate(first).await;
 }
 
-/// Cause: signal handlers were installed only once the service was listening. Consequence: SIGTERM
-/// during startup killed the process in the middle of its work. Fix: the handlers are installed
-/// first.
 #[tokio::test]
 async fn server_waiting_for_cluster_stops_on_sigterm() {
     let data_dir = tempfile::tempdir().unwrap();
@@ -114,9 +111,6 @@ async fn server_waiting_for_cluster_stops_on_sigterm() {
     terminate(server).await;
 }
 
-/// Cause: a listener error ended the service immediately. Consequence: the node was not shut down;
-/// in a cluster it handed off nothing, and the others had to detect its failure first. Fix: the
-/// error is returned after the shutdown.
 #[tokio::test]
 async fn server_shuts_node_down_if_port_is_taken() {
     let log = serve_on_taken_port("info").await;
@@ -142,9 +136,7 @@ mod slow {
         assert!(text.contains("was charged [") && !text.contains("exactly one charge"), "{text}");
     }
 
-    /// Cause: the servers' log filter hid the warning that a node could not hand off all its
-    /// shards. Consequence: the demo passed without the handoff that it is meant to show. Fix: the
-    /// warning is logged and fails the demo.
+    /// The demo fails if a server warns that it could not hand off all its shards.
     #[test]
     #[ignore = "slow; .ci/full runs it"]
     fn incomplete_handoff_fails_the_demo() {

@@ -44,9 +44,7 @@ async fn retryable_errors_say_when_and_how_to_retry() {
     assert_eq!(check(crashed, 500, "internal").await.1, None);
 }
 
-/// Cause: the client was advised to retry a request whose reply could not be decoded, like any
-/// other with an unknown outcome. Consequence: once its key was forgotten, it was executed a second
-/// time. Fix: the client is advised not to retry.
+/// A retry after the request's key is forgotten would execute the request a second time.
 #[tokio::test]
 async fn undecodable_reply_is_not_retryable() {
     let (expected, found) = ("\"Pay\" version 2".to_owned(), "\"Pay\" version 1".to_owned());

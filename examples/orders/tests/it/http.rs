@@ -131,11 +131,7 @@ async fn bad_input_has_specific_status_codes() {
     service.stop().await;
 }
 
-/// Cause: the body size limit applied only to the order routes, article and account names were not
-/// validated, and adding stock replied with the whole depot. Consequence: one client could fill the
-/// only depot with megabytes, which were stored again with every reply and snapshot, and an invalid
-/// account name caused an internal error. Fix: the limit applies to all routes, names are
-/// validated, and replies are short.
+/// The body size limit applies to all routes, and article and account names are validated.
 #[tokio::test]
 async fn shop_rejects_oversized_and_invalid_names() {
     let service = Service::start().await;
@@ -152,9 +148,8 @@ async fn shop_rejects_oversized_and_invalid_names() {
     service.stop().await;
 }
 
-/// Cause: the route on which nodes forward calls to the leader was always present on the client
-/// port. Consequence: any client could send commands to the leader. Fix: it exists only if nodes
-/// are configured to use it.
+/// Clients must not be able to send commands to the leader unless nodes are configured to forward
+/// calls on the client port.
 #[tokio::test]
 async fn leader_route_is_absent_by_default() {
     let service = Service::start().await;
@@ -217,9 +212,7 @@ async fn order_is_bought_and_invoiced() {
     service.stop().await;
 }
 
-/// Cause: the service waited indefinitely for a request. Consequence: idle connections used up the
-/// process's file descriptors, and its log could no longer write. Fix: the number of connections is
-/// limited, and idle ones are closed.
+/// The number of connections is limited, and idle ones are closed.
 #[tokio::test]
 async fn silent_client_is_disconnected_for_the_next() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

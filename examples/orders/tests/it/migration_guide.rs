@@ -167,8 +167,7 @@ impl Machines {
 mod slow {
     use super::*;
 
-    /// Cause: `site.follow` had to name a peer. Consequence: after the last step, the new primary
-    /// did not start. Fix: only an empty cluster checks that.
+    /// The new primary starts after the last step, although `site.follow` names no peer.
     #[tokio::test]
     #[ignore = "slow; .ci/full runs it"]
     async fn the_guide_can_be_followed_to_its_end() {
@@ -207,8 +206,6 @@ mod slow {
         all.must(status).await;
     }
 
-    /// Cause: an empty target that was started first became the primary. Consequence: it accepted
-    /// writes, and the source rejected all but was ready. Fix: the source stays the primary.
     #[tokio::test]
     #[ignore = "slow; .ci/full runs it"]
     async fn a_target_that_starts_first_without_site_follow_does_not_replace_the_source() {

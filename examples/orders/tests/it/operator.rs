@@ -114,9 +114,6 @@ async fn mock_node(routes: Router) -> (JoinHandle<()>, String) {
     (server, format!("http://{address}"))
 }
 
-/// Cause: the reason appeared only in the balance section of `/cluster`. Consequence: a node that
-/// was up and not drained led no shards, with no visible explanation. Fix: the reason is shown on
-/// the node's line.
 #[tokio::test]
 async fn operator_sees_why_node_leads_nothing() {
     let mut balance = serde_json::to_value(BalanceStatus::default()).unwrap();

@@ -27,8 +27,7 @@ async fn crowd(served: &Served, texts: &[&[u8]]) -> Vec<TcpStream> {
     streams
 }
 
-/// Cause: a connection kept its place until a timeout. Consequence: a few hundred idle ones blocked
-/// the probes. Fix: a new connection displaces one that has shown no credentials.
+/// A new connection displaces one that has shown no credentials.
 #[tokio::test]
 async fn idle_and_slow_clients_block_neither_probes_nor_users() {
     let served = standalone(&[], |node| node).await;
@@ -81,8 +80,7 @@ async fn unfinished_tls_handshakes_do_not_block_probes() {
     served.node.shutdown().await;
 }
 
-/// Cause: each request was recorded twice with its whole body. Consequence: 100 rejected ones wrote
-/// 13 MB. Fix: their texts are cut, and repeated rejections are only counted.
+/// The texts of rejected requests are truncated, and repeated rejections are only counted.
 #[tokio::test]
 async fn rejected_requests_add_little_to_the_audit_log() {
     let served = standalone(&[], |node| node).await;

@@ -155,9 +155,6 @@ async fn webhook_retries_server_errors_but_not_rejections() {
     served.node.shutdown().await;
 }
 
-/// Cause: nothing replaced an event that the webhook had rejected, for example while it was being
-/// deployed. Consequence: its last event about the subject stayed false. Fix: the state is
-/// repeated.
 #[tokio::test]
 async fn webhook_learns_the_state_after_it_rejected_an_event() {
     let (url, mut requests) = webhook(&[404]).await;

@@ -161,9 +161,8 @@ async fn erasure_waits_for_an_archiver_that_is_missing() {
     node.shutdown().await;
 }
 
-/// Cause: the restored register said that the inbox of a former standby was deleted up to an event
-/// that the new inbox had not reached. Consequence: every purge failed. Fix: only deleted events are
-/// purged.
+/// Purges succeed even if the restored register marks the inbox as deleted up to an event that the
+/// new inbox has not reached.
 #[tokio::test(start_paused = true)]
 async fn erasure_completes_in_a_restored_site_that_becomes_a_standby_again() {
     let site = Site::paused();

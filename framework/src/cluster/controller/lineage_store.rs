@@ -120,8 +120,8 @@ mod tests {
 
     use super::*;
 
-    /// Cause: a new lineage was only ahead of the clock, and a promoted site's was far ahead of that.
-    /// Consequence: two restores of its database in a row had the same lineage and fencing tokens.
+    /// Consecutive restores get distinct lineages and fencing tokens, even if the site's lineage is
+    /// far ahead of the clock.
     #[tokio::test]
     async fn each_restore_of_a_promoted_site_raises_its_lineage() {
         let (journal, now) =

@@ -215,9 +215,7 @@ mod tests {
 
     use super::*;
 
-    /// Cause: the sender of a join request was not compared with the joining node. Consequence: any
-    /// node's certificate could permanently replace another node that was down. Fix: a node can
-    /// only join as itself.
+    /// The sender of a join request must be the joining node.
     #[test]
     fn node_cannot_join_as_another_node() {
         let join = |node| Request::Join {
@@ -235,8 +233,7 @@ mod tests {
         }
     }
 
-    /// Cause: a rejected peer repeats its hello every 200 ms. Consequence: a warning was logged
-    /// each time. Fix: one warning is logged per reason.
+    /// A rejected peer repeats its hello every 200 ms, but causes only one warning per reason.
     #[test]
     fn repeated_rejection_is_logged_once() {
         let (rejected, peer, by) = (Rejected::default(), Member::new(2, 1), Member::new(2, 2));

@@ -247,9 +247,7 @@ mod tests {
 
     use super::*;
 
-    /// Cause: checking for new events queried the state's head, which reads back to the first
-    /// event. Consequence: every node searched all its files five times per second. Fix: only new
-    /// events are requested. In this test, the oldest file is unreadable.
+    /// The oldest file is unreadable, so a refresh succeeds only if it reads just the new events.
     #[tokio::test]
     async fn refresh_does_not_read_old_files() {
         let dir = tempfile::tempdir().expect("a temporary directory");

@@ -168,9 +168,7 @@ mod tests {
         );
     }
 
-    /// Cause: files are moved by renaming, and `log` can be a separate file system. Consequence: a
-    /// node with a damaged log was replaced in the cluster and never started again. Fix: the log's
-    /// files stay on their own file system.
+    /// Files are set aside by renaming, so the log's files must stay on their own file system.
     #[cfg(target_os = "linux")]
     #[test]
     fn log_on_another_file_system_is_set_aside_there() {

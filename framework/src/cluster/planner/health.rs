@@ -297,8 +297,8 @@ mod tests {
         assert_eq!(flagged([10, 60, 12]), [], "all nodes are busy");
     }
 
-    /// Cause: a disk that is slow for 6 s and fast for 31 s. Consequence without growing
-    /// hysteresis: its leaderships would move away and back every 37 s, forever.
+    /// A disk that alternates between 6 s slow and 31 s fast must not move its leaderships away and
+    /// back forever.
     #[test]
     fn recovery_time_doubles_with_each_relapse() {
         let mut fixture = Fixture::of(3);

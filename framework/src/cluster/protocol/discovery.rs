@@ -255,9 +255,7 @@ mod tests {
         }
     }
 
-    /// Cause: any address that a DNS name had once returned was dialled for the life of the
-    /// process. Consequence: each node that came back with a new address left a dead one behind.
-    /// Fix: such addresses are dropped.
+    /// An address is dropped once its DNS name stops returning it.
     #[test]
     fn vanished_addresses_are_no_longer_dialled() {
         let (dials, mut dialled) = (Wire::new(Dials::default()), Dialled::default());
@@ -328,9 +326,7 @@ mod tests {
         }
     }
 
-    /// Cause: sources were queried in turn, and each was awaited. Consequence: a dead name server
-    /// kept a node or client from dialing its seeds. Fix: a slow source continues in the
-    /// background.
+    /// A dead name server must not keep a node or client from dialing its seeds.
     #[tokio::test(start_paused = true)]
     async fn slow_source_delays_no_other_and_keeps_its_addresses() {
         let resolver = Arc::new(Failing(Mutex::new(Some(vec!["127.0.0.2".into()]))));

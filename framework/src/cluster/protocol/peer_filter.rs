@@ -355,10 +355,8 @@ mod tests {
         assert_eq!(recorder.take(), [down(7)]);
     }
 
-    /// Cause: a peer sends as soon as it has admitted this node, on a different connection from its
-    /// hello, and the filter dropped frames that arrived first. Consequence: commands sent right
-    /// after a link came up were lost, and their callers timed out. Fix: frames are buffered until
-    /// the peer is admitted, within limits that are safe for an unknown peer.
+    /// Frames that overtake a peer's hello, which uses another connection, are buffered until the
+    /// peer is admitted, within limits that are safe for an unknown peer.
     #[test]
     fn early_frames_are_buffered_within_limits() {
         let (mock, gate, recorder) = setup(Channel::Journal);

@@ -548,8 +548,8 @@ mod tests {
         }
     }
 
-    /// Cause: renaming variants and fields in Rust also renamed them in JSON. Consequence: nodes of
-    /// different releases could not read each other's responses. Fix: the names are pinned.
+    /// The JSON names of variants and fields stay fixed, so that different releases can read each
+    /// other's messages.
     #[test]
     fn released_messages_are_read_and_written_unchanged() {
         for line in include_str!("released_messages.jsonl").lines() {
@@ -688,9 +688,7 @@ mod tests {
         }
     }
 
-    /// Cause: a step was executed although the group had changed since the step was decided.
-    /// Consequence: it could undo later changes, for example by returning leadership to a drained
-    /// node. Fix: a step carries the group state on which it was decided.
+    /// A step must not undo changes made to its group after the step was decided.
     #[test]
     fn step_based_on_stale_group_state_is_rejected() {
         let mut group = GroupStatus::outside(ShardId(4));

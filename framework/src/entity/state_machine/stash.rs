@@ -153,8 +153,6 @@ mod tests {
         fn reject(&mut self, _: AskError) {}
     }
 
-    /// Cause: commands scanned the stash for expired ones, for duplicates and for its limit.
-    /// Consequence: their cost grew with its size. Fix: it has an index for each.
     #[test]
     fn cost_of_a_command_does_not_follow_the_size_of_the_stash() {
         let visits = |size: u32| {

@@ -205,9 +205,8 @@ fn read_waits_only_for_events_it_saw() {
     assert_eq!((harness.release(), value(&mut two)), (1, 3));
 }
 
-/// Cause: an entity joined a confirmation round that had not started, then joined it again for a
-/// later read, and the round's result was applied only to the first join. Consequence: the later
-/// read waited until another read arrived or its caller timed out. Fix: the last join counts.
+/// An entity that joins a pending confirmation round again for a later read gets the result for
+/// both reads.
 #[test]
 fn round_joined_twice_covers_both_reads() {
     let mut harness = Harness::new();
@@ -245,9 +244,8 @@ fn early_rejection_does_not_fail_earlier_batches() {
     assert!(!harness.core.has_capacity(&harness.rules.settings), "no further commands are handled");
 }
 
-/// Cause: commands that certainly had no effect, queued behind a deposed leader's in-flight write,
-/// were rejected as aborted. Consequence: callers got an error and nothing retried. Fix: they are
-/// rejected as temporarily unavailable.
+/// Commands queued behind a deposed leader's in-flight write are rejected as temporarily
+/// unavailable.
 #[test]
 fn unexecuted_commands_are_retryable_after_leadership_loss() {
     let mut harness = Harness::new();
@@ -308,9 +306,7 @@ fn in_flight_batches_are_bounded_by_bytes() {
     assert!(harness.core.has_capacity(&settings));
 }
 
-/// Cause: an entity applied a command's events, and the journal then rejected them for lack of disk
-/// space. Consequence: on a full disk, each write ended the incarnation and reads waited for the
-/// next one. Fix: such a write is rejected before any state is changed.
+/// On a full disk, a write is rejected before its events are applied, so the incarnation continues.
 #[test]
 fn write_rejected_for_disk_space_changes_nothing() {
     let mut harness = Harness::new();
@@ -329,9 +325,7 @@ fn write_rejected_for_disk_space_changes_nothing() {
     assert_eq!(harness.add(2).0.expected, Seq(1), "the batch fits exactly");
 }
 
-/// Cause: the reply to a delivery is stored in an event whose size was checked after the state had
-/// changed. Consequence: an oversized reply ended the incarnation on every attempt, until the
-/// delivery was abandoned. Fix: the reply is sent but not stored.
+/// A reply too large to store is still sent, and the incarnation continues.
 #[test]
 fn oversized_delivery_reply_is_not_stored() {
     let mut harness = Harness::new();
@@ -351,9 +345,8 @@ fn oversized_delivery_reply_is_not_stored() {
     assert_eq!((harness.release(), value(&mut reply)), (2, 2));
 }
 
-/// Cause: the reply to a request is written with its events, and only the journal checked their
-/// combined size. Consequence: if it was too large, the in-flight commands behind it failed too.
-/// Fix: the size is checked before submitting.
+/// The combined size of a reply and its events is checked before submission, so the commands behind
+/// it do not fail.
 #[test]
 fn request_with_oversized_reply_is_not_submitted() {
     let mut harness = Harness::new();
@@ -428,9 +421,7 @@ fn snapshot_encoding_is_stable() {
     assert_eq!(&image[..], [1, 1, 1, b'r', 5, 7, 1, 9, 0xac, 0x02]);
 }
 
-/// Cause: the only identifier that a handler saw was the command's request id. Consequence: calls
-/// to other systems on behalf of deliveries and reminders had no idempotency key. Fix: the identity
-/// that deduplicates them here is also exposed as the key.
+/// Handlers of deliveries and reminders get their deduplication identity as an idempotency key.
 #[test]
 fn idempotency_key_is_stable_across_retries() {
     let key = |origin: Option<Origin>, request: Option<&str>| {

@@ -178,8 +178,6 @@ mod tests {
         timers.resolve(change, true, now);
     }
 
-    /// Cause: each change copied all names, and each timer was found by a scan. Consequence: its
-    /// cost grew with the number of timers. Fix: they are indexed by name and by due time.
     #[test]
     fn cost_of_a_timer_does_not_follow_their_number() {
         let visits = |size: usize| {

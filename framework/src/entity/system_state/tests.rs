@@ -264,9 +264,7 @@ fn limits_apply_only_to_what_a_caller_adds() {
     assert_eq!(accepted.unwrap().len(), 3);
 }
 
-/// Cause: deliveries were numbered from 1. Consequence: if an entity restarted after losing its
-/// stream, receivers treated its deliveries as duplicates and executed none of them. Fix: numbers
-/// also increase with time.
+/// Receivers must not treat the deliveries of an entity that lost its stream as duplicates.
 #[test]
 fn recreated_entity_does_not_reuse_numbers() {
     let given = |count: usize, at: u64| {

@@ -140,9 +140,8 @@ mod tests {
 
     use super::*;
 
-    /// Cause: heartbeats use the session's connection, and nothing monitored the Data and Bulk
-    /// connections. Consequence: if a firewall dropped an idle one, frames sent on it were lost for
-    /// 15 minutes while the link counted as up. Fix: the OS monitors every connection.
+    /// Heartbeats use only the session's connection, so the OS must monitor the Data and Bulk
+    /// connections.
     #[tokio::test]
     async fn connections_use_tcp_keepalive() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -362,10 +362,8 @@ mod tests {
         assert!(!takes(1, false, &met(2, 7, vec![]), true));
     }
 
-    /// Cause: everything that a peer sent before its session was announced was buffered without
-    /// limit. Consequence: a client that never completed its link could repeatedly fill a node's
-    /// memory for two seconds at a time. Fix: the link is closed if the data exceeds the flow
-    /// control window.
+    /// A link is closed if its peer sends more than the flow control window before the session is
+    /// announced.
     #[test]
     fn data_before_link_is_up_is_bounded() {
         let link = link(2, Arc::default());
@@ -377,9 +375,8 @@ mod tests {
         assert!(link.close_reason().is_some());
     }
 
-    /// Cause: all sessions feed one gateway, and a client's session was read as fast as the client
-    /// sent. Consequence: a client that flooded it with heartbeats delayed the votes and heartbeats
-    /// of all members. Fix: clients are rate-limited.
+    /// All sessions feed one gateway, so clients are rate-limited to protect the members' votes and
+    /// heartbeats.
     #[tokio::test(start_paused = true)]
     async fn client_cannot_flood_gateway() {
         for (peer, waits) in [(2, false), (FIRST_CLIENT, true)] {

@@ -129,9 +129,7 @@ mod tests {
         assert!(us.spend(50_000), "a peer cannot acknowledge more than was sent");
     }
 
-    /// Cause: replies of entities and of journal groups shared one window. Consequence: when many
-    /// reads went through a node, its peers could not respond to its heartbeats, and it lost the
-    /// shards that it led. Fix: the journal's frames have a window of their own.
+    /// Journal frames have their own window, so entity replies cannot block heartbeats.
     #[test]
     fn journal_frames_are_sent_when_entity_window_is_full() {
         let us = Credit::new(1000);

@@ -262,8 +262,7 @@ mod tests {
         assert!(timeout(Duration::from_secs(30), seen).await.is_ok(), "no {wanted:?}");
     }
 
-    /// Cause: every dial began with a lookup. Consequence: a broken link stayed down for as long as
-    /// the name server did. Fix: the last known address is dialed meanwhile.
+    /// The last known address is dialed while the name server is down.
     #[tokio::test]
     async fn link_returns_without_name_server_and_follows_a_moved_name() {
         let ((one, names), (two, _), (three, _)) = (start(1).await, start(2).await, start(3).await);

@@ -159,9 +159,7 @@ mod tests {
         assert!((0..3).any(|_| next_record(&mut buffer, 69_999).is_err()), "too long");
     }
 
-    /// Cause: space for a whole record was allocated as soon as its header arrived. Consequence:
-    /// six bytes from a peer could allocate up to 64 MiB. Fix: the buffer grows only by as much as
-    /// has been received.
+    /// The buffer grows with the bytes received, not with the length in a record's header.
     #[test]
     fn claimed_length_does_not_allocate() {
         let head = Head { kind: Kind::Frame(Priority::Bulk), channel: 3, length: 64 << 20 };
@@ -170,9 +168,7 @@ mod tests {
         assert!(buffer.capacity() <= 2 * BUFFER_BYTES, "{} bytes", buffer.capacity());
     }
 
-    /// Cause: a frame was a slice of the buffer that it was read into. Consequence: a follower that
-    /// caches its newest entries retained 64 KiB for each, however small. Fix: small frames are
-    /// copied.
+    /// Small frames are copied, so a cached entry does not keep a 64 KiB read buffer alive.
     #[test]
     fn small_frame_does_not_retain_buffer() {
         let head = Head { kind: Kind::Frame(Priority::Data), channel: 1, length: 5 };
@@ -195,9 +191,7 @@ mod tests {
         assert!(gathering.now_or_never().is_some());
     }
 
-    /// Cause: the writer yielded to other senders before every write. Consequence: a lone frame
-    /// waited several microseconds for nothing. Fix: it yields only if it has seen other senders
-    /// recently.
+    /// The writer yields before a write only if it has seen other senders recently.
     #[tokio::test]
     async fn lone_sender_does_not_yield() {
         let (near, mut far) = tokio::io::duplex(1 << 10);

@@ -159,9 +159,6 @@ mod tests {
     use super::*;
     use crate::entity::state_machine::tests::Sum;
 
-    /// Cause: the reply recorded for a request was a slice of the buffer that the log was read
-    /// into. Consequence: after a restart, each entity retained most of what was read for it,
-    /// megabytes instead of a few bytes. Fix: the reply is copied.
     #[test]
     fn recorded_reply_does_not_retain_read_buffer() {
         let read = Bytes::from(vec![1; 1 << 20]);

@@ -394,9 +394,6 @@ mod tests {
 
     use super::*;
 
-    /// Cause: a full disk counted as a rejection. Consequence: deliveries and reminders were
-    /// permanently abandoned after a few minutes. Fix: they wait for a journal that temporarily
-    /// accepts no writes.
     #[test]
     fn full_disk_is_not_a_rejection() {
         let full = JournalError::DiskFull { message: "f".into() };

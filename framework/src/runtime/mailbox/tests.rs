@@ -87,9 +87,8 @@ async fn entity_does_not_passivate_with_queued_commands() {
     node.kill().await;
 }
 
-/// Cause: after 64 commands an entity sent itself a message to continue and received it
-/// immediately, up to 128 times. Consequence: a busy entity starved the other tasks on its thread,
-/// including the one that writes its events. Fix: the entity yields between turns.
+/// A busy entity must not starve the other tasks on its thread, including the one that writes its
+/// events.
 #[tokio::test(start_paused = true)]
 async fn busy_entity_yields_to_other_tasks() {
     let World { node, one, mailbox, .. } = world().await;
@@ -137,9 +136,7 @@ async fn later_commands_wait_for_a_passivation() {
     node.kill().await;
 }
 
-/// Cause: once a shard's next owner was known, its entities were woken one by one to stop, and each
-/// forwarded its queued commands only when its turn came. Consequence: callers waited behind
-/// thousands of idle entities. Fix: idle entities are stopped later.
+/// Commands queued for a shard's next owner must not wait for idle entities to stop.
 #[tokio::test(start_paused = true)]
 async fn forwarding_commands_does_not_wake_idle_entities() {
     let World { node, one, mailbox, .. } = world().await;
@@ -162,9 +159,8 @@ async fn forwarding_commands_does_not_wake_idle_entities() {
     node.kill().await;
 }
 
-/// Cause: the ownership watcher stopped all entities of a lost shard before handling the next
-/// shard. Consequence: with very many entities, the next shard's singletons kept running alongside
-/// those of its new owner. Fix: a separate task stops the entities.
+/// Stopping the many entities of one lost shard must not keep another lost shard's singletons
+/// running.
 #[tokio::test(start_paused = true)]
 async fn lost_shard_does_not_wait_for_entities_of_another_shard() {
     let World { node, mailbox, .. } = world().await;

@@ -206,8 +206,8 @@ mod tests {
         assert!(book.plans.is_empty() && book.wait(Timestamp(1), now, Duration::ZERO).is_none());
     }
 
-    /// Cause: a woken entity was rechecked after 30 s, regardless of what it reported when it was
-    /// passivated. Consequence: an entity with a daily reminder was woken twice a minute.
+    /// The due time that an entity reports at passivation replaces the recheck that follows a
+    /// wakeup.
     #[test]
     fn resting_entity_is_not_woken_before_due() {
         let mut book = WakeupQueue::default();
@@ -219,9 +219,7 @@ mod tests {
         assert_eq!(book.take(Timestamp(86_400_000), 10 * RECHECK_MS, 9), [id("a")]);
     }
 
-    /// Cause: the recheck after each wakeup stayed scheduled when an entity asked for a later one.
-    /// Consequence: an entity with a reminder that this release cannot decode was in memory almost
-    /// all the time.
+    /// A request for a later wakeup replaces the recheck that follows each wakeup.
     #[test]
     fn postponed_entity_is_woken_early_only_if_due() {
         let mut book = WakeupQueue::default();

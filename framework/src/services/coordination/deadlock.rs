@@ -142,9 +142,8 @@ fn is_lock((kind, ..): &Waits) -> bool {
 mod tests {
     use super::*;
 
-    /// Cause: a lock's reply was lost, or the lock was held by an abandoned ticket. Consequence: on
-    /// retrying, the session found itself as the holder and reported a deadlock. Found by the
-    /// whole-node simulation.
+    /// A session that finds itself as the holder is not deadlocked if the lock's reply was lost or
+    /// the holding ticket was abandoned.
     #[test]
     fn self_deadlock_requires_another_wanted_ticket() {
         let ticket = |number| Ticket { session: SessionId(5), era: 0, number };

@@ -479,8 +479,6 @@ mod tests {
         EntityId::new("duractor.lock", "door").unwrap()
     }
 
-    /// Cause: a waiter that repeated its request, as all do every few seconds, kept the deadline of
-    /// its first request. Consequence: it lost its position to later arrivals.
     #[test]
     fn repeated_request_keeps_queue_position() {
         let (begin, mut table) = table();
@@ -498,8 +496,7 @@ mod tests {
         assert_eq!(table.waiting(at, &entity()), 2);
     }
 
-    /// Cause: each new request reset the timer. Consequence: under a steady stream of requests, the
-    /// sweep for dead sessions never ran.
+    /// The sweep for dead sessions runs even under a steady stream of requests.
     #[test]
     fn requests_do_not_postpone_sweep() {
         let (begin, mut table) = table();
@@ -556,10 +553,8 @@ mod tests {
         assert_eq!(table.ticket_status(at(start, 29), held), TicketStatus::Over);
     }
 
-    /// Cause: a machine and its clock were paused for longer than a lease. Its session then renewed
-    /// at an owner that did not know the lease and had granted the lock to another session.
-    /// Consequence: both held the lock for as long as both renewed. Fix: the renewal is rejected as
-    /// expired.
+    /// After a machine and its clock pause for longer than a lease, an owner that does not know the
+    /// lease rejects its renewal as expired.
     #[test]
     fn paused_holder_cannot_resume_lease() {
         let start = Instant::now();
@@ -575,9 +570,8 @@ mod tests {
         assert_eq!(table.renew(at(start, 10), renewal(SessionId(3), 0, 0, &[])), Renewed::Yes);
     }
 
-    /// Cause: expired leases were pruned only at the session limit, and even then were kept for
-    /// four times their duration. Consequence: they filled memory and then locked out new sessions.
-    /// Fix: they are pruned in order of age, and only live leases count against the limit.
+    /// Expired leases are pruned in order of age, and only live leases count against the session
+    /// limit.
     #[test]
     fn expired_leases_are_pruned() {
         let (start, mut table) = table();
@@ -641,9 +635,7 @@ mod tests {
         assert_eq!(table.waiting(at(start, 10), &entity), 0);
     }
 
-    /// Cause: dead waiters were pruned only when a request found the lock free. Consequence: while
-    /// the lock was held, they filled the queue and live waiters were rejected. Fix: a request that
-    /// finds the queue full also prunes it.
+    /// A request that finds the queue full prunes its dead waiters, even while the lock is held.
     #[test]
     fn dead_waiters_do_not_fill_queue() {
         let (start, mut table) = table();
@@ -659,9 +651,7 @@ mod tests {
         );
     }
 
-    /// Cause: a new owner had no lease for a session that ended before renewing there. Consequence:
-    /// its holdings stayed valid for a full lease. Fix: the owner remembers that the session has
-    /// ended.
+    /// A new owner remembers that a session has ended, even if it has no lease for that session.
     #[test]
     fn session_ended_before_renewal_holds_nothing() {
         let (start, mut table) = table();

@@ -584,8 +584,7 @@ mod tests {
         Context::new(EntityId::new(Semaphores::KIND, "a").unwrap(), Seq(revision), Timestamp(0))
     }
 
-    /// Cause: the next acquisition released all dead holders in one batch. Consequence: if they
-    /// exceeded the batch limit, the batch was rejected and the semaphore became unusable.
+    /// A semaphore stays usable even if its dead holders exceed the batch limit.
     #[test]
     fn permits_of_many_dead_holders_are_freed() {
         let (start, ttl_ms) = (Instant::now(), 10_000);
@@ -637,17 +636,14 @@ mod tests {
         lease_table.asked.get() / size as usize
     }
 
-    /// Cause: an acquisition checked whether each holder was alive. Consequence: its cost grew with
-    /// the holders. Fix: a holder is checked only when its lease may have ended.
+    /// An acquisition checks a holder only if the holder's lease may have ended.
     #[test]
     fn acquisition_cost_does_not_depend_on_the_holders() {
         let (small, large) = (checks_per_handover(100), checks_per_handover(1_000));
         assert!(large <= 2 * small, "{small} and {large}");
     }
 
-    /// Cause: after each release, every waiter checked whether each holder was alive. Consequence:
-    /// with thousands of holders this took seconds, during which the node renewed no leases. Fix:
-    /// a request checks only the first waiter, and the holders whose leases may have ended.
+    /// A request checks only the first waiter and the holders whose leases may have ended.
     #[test]
     fn waiters_do_not_examine_holders_or_each_other() {
         const MANY: u64 = 1_000;

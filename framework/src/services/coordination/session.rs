@@ -524,10 +524,7 @@ mod tests {
         session
     }
 
-    /// Cause: a lease expired while a task waited for a renewal that the shard's new owner had
-    /// requested, and the renewal task stopped because no tickets were left. Consequence: the
-    /// waiter was never notified and waited forever. Fix: the renewal task notifies waiters when it
-    /// stops.
+    /// The renewal task notifies its waiters when it stops because no tickets are left.
     #[tokio::test(start_paused = true)]
     async fn lease_expiry_wakes_renewal_waiters() {
         let session = leased_session();
@@ -540,8 +537,7 @@ mod tests {
         assert!(!leased.await.unwrap().unwrap(), "the era has ended");
     }
 
-    /// Cause: reaching a shard's session limit was only logged. Consequence: an acquisition there
-    /// kept waiting for a lease without learning why it had none. Fix: it returns an error.
+    /// An acquisition in a shard that has reached its session limit fails instead of waiting.
     #[tokio::test(start_paused = true)]
     async fn lease_waiter_gets_session_limit_error() {
         let session = session();
@@ -581,8 +577,7 @@ mod tests {
         }
     }
 
-    /// Cause: each release woke every task that waited for the loss of another guard. Consequence:
-    /// with 1,000 guards, each release cost 1,000 checks. Fix: only a loss wakes them.
+    /// A task that waits for the loss of a guard is woken only by a loss.
     #[tokio::test(start_paused = true)]
     async fn release_does_not_wake_other_holders() {
         let session = leased_session();

@@ -281,9 +281,8 @@ mod tests {
         assert_eq!(side.until(at(start, 14), 0), None);
     }
 
-    /// Cause: a renewal was sent in time but acknowledged after the lease had expired. Consequence:
-    /// the acknowledgement can come from a new owner of the shard, unaware that the old owner
-    /// granted the lock to another session. Fix: a lost lease stays lost.
+    /// A lost lease stays lost, because a late acknowledgement can come from a new owner that is
+    /// unaware that the old owner granted the lock to another session.
     #[test]
     fn late_acknowledgement_does_not_revive_lease() {
         let start = Instant::now();

@@ -217,9 +217,7 @@ mod tests {
         }
     }
 
-    /// Cause: calls and replies of any size were sent as Data, like the heartbeats of journal
-    /// groups. Consequence: behind a few 20 MB frames, a leader was silent for longer than the
-    /// election timeout. Fix: large ones are sent as Bulk.
+    /// Large calls and replies are sent as Bulk, because journal heartbeats are sent as Data.
     #[tokio::test(start_paused = true)]
     async fn large_calls_and_replies_do_not_delay_heartbeats() {
         let link = Wire::new(MockLink::default());
@@ -236,9 +234,7 @@ mod tests {
         assert_eq!(sent, [Priority::Data, Priority::Data, Priority::Bulk, Priority::Bulk]);
     }
 
-    /// Cause: a reply was dropped if the link's send queue was full. Consequence: its caller waited
-    /// for the whole timeout and never learned the outcome. Fix: the reply is sent once there is
-    /// capacity.
+    /// A reply that finds the link's send queue full is sent once there is capacity.
     #[tokio::test(start_paused = true)]
     async fn full_link_defers_reply_and_makes_call_retryable() {
         let link = Wire::new(MockLink::default());

@@ -204,9 +204,7 @@ mod tests {
         }
     }
 
-    /// Cause: when a leader of an older release could not decode a command, the error was reported
-    /// as if the leader were unreachable. Consequence: the call was retried until the caller's
-    /// timeout. Fix: the codec error is transmitted.
+    /// If a leader of an older release cannot decode a command, the caller gets the codec error.
     #[test]
     fn undecodable_command_is_not_retried() {
         let name = || "Report".to_owned();

@@ -188,8 +188,7 @@ mod tests {
         }
     }
 
-    /// Cause: each deferred reply had its own task that retried every 5 ms. Consequence: a node
-    /// with a slow link did little else. Fix: one task retries for all replies to a peer.
+    /// One task retries all deferred replies to a peer.
     #[tokio::test(start_paused = true)]
     async fn deferred_replies_share_one_task() {
         let link = LimitedLink::new(0);
@@ -209,9 +208,7 @@ mod tests {
         assert!(lock(&late.waiting).is_empty(), "the lane's task has ended");
     }
 
-    /// Cause: a deferred reply was sent first, and its caller's deadline was checked only if the
-    /// link was full. Consequence: a slow link was occupied with replies whose callers had timed
-    /// out. Fix: the deadline is checked before sending.
+    /// A deferred reply is not sent once its caller's deadline has passed.
     #[tokio::test(start_paused = true)]
     async fn expired_reply_is_dropped() {
         let link = LimitedLink::new(0);
@@ -226,9 +223,7 @@ mod tests {
         assert!(link.sent.lock().unwrap().is_empty());
     }
 
-    /// Cause: replies of any size were sent as Data, like the heartbeats of journal groups.
-    /// Consequence: behind two 20 MB replies, a leader was silent for longer than the election
-    /// timeout. Fix: large ones are sent as Bulk.
+    /// Large replies are sent as Bulk, because journal heartbeats are sent as Data.
     #[tokio::test]
     async fn large_reply_does_not_delay_heartbeats() {
         let link = LimitedLink::new(usize::MAX);
@@ -240,9 +235,8 @@ mod tests {
         assert_eq!(link.classes(), [Priority::Data, Priority::Bulk]);
     }
 
-    /// Cause: commands of any size were also sent as Data. Consequence: a few 20 MB commands
-    /// silenced the leader that sent them. Fix: large ones are sent as Bulk, except for
-    /// fire-and-forget commands, which must stay in order.
+    /// Large commands are sent as Bulk, except for fire-and-forget commands, which must stay in
+    /// order.
     #[tokio::test(start_paused = true)]
     async fn large_command_does_not_delay_heartbeats() {
         let link = LimitedLink::new(usize::MAX);
@@ -267,9 +261,7 @@ mod tests {
         assert_eq!(error.commit_status(), CommitStatus::None);
     }
 
-    /// Cause: the queue of deferred replies was unbounded. Consequence: a caller that requested
-    /// much and read slowly exhausted memory. Fix: the queue is bounded, and beyond the limit,
-    /// callers get an error instead of their reply.
+    /// Beyond the limit on deferred replies, callers get an error instead of their reply.
     #[tokio::test]
     async fn deferred_replies_are_bounded() {
         let link = LimitedLink::new(BULK_THRESHOLD);

@@ -664,9 +664,7 @@ mod tests {
         assert_eq!(router.target(ShardId(0), [Some(ME), None], &mut tried), Some(PEER));
     }
 
-    /// Cause: a command too large for any frame was treated as a transient send failure.
-    /// Consequence: it was encoded and rejected repeatedly until the caller's timeout. Fix: it is
-    /// rejected immediately.
+    /// A command too large for any frame is rejected immediately.
     #[tokio::test]
     async fn oversized_command_is_not_retried() {
         let router = Router::for_test(Wire::new(RejectingTransport));

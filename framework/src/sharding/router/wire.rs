@@ -624,9 +624,6 @@ mod tests {
         }
     }
 
-    /// Cause: a limit error had a different variant on nodes that do not run the entity.
-    /// Consequence: a `match` that was correct on a single node was wrong in a cluster. Fix: it has
-    /// its own wire encoding.
     #[test]
     fn remote_limit_error_keeps_its_variant() {
         let limit = AskError::LimitReached { entity: order(), what: "timers".into(), limit: 4 };
@@ -635,8 +632,7 @@ mod tests {
         assert_eq!(received.to_string(), limit.to_string());
     }
 
-    /// Regression test: when leadership was lost with many commands in flight, these errors reached
-    /// remote callers although their commands had request ids.
+    /// A remote command with a request ID is retried after an error whose outcome is unknown.
     #[test]
     fn remote_unknown_outcome_is_retried() {
         let cause = || String::from("r");
@@ -652,9 +648,8 @@ mod tests {
         }
     }
 
-    /// Cause: a full disk on the receiver's node was reported as an error that was
-    /// indistinguishable from a rejection. Consequence: a delivery was abandoned after a few
-    /// minutes. Fix: deliveries get an error that the shard is temporarily unavailable.
+    /// A full disk on the receiver's node is reported as temporary unavailability, not as a
+    /// rejection.
     #[test]
     fn delivery_error_distinguishes_transient_failures() {
         let relayed = |error: AskError| transmitted(&error.into_delivery(SHARD));

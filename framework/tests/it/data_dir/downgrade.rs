@@ -31,8 +31,8 @@ async fn version_after(work: impl AsyncFnOnce(&Node)) -> (u8, TempDir) {
     (version, dir)
 }
 
-/// Cause: nothing on disk said that a directory had erasures or tenants. Consequence: release 0.1.0
-/// opened it and ignored them. Fix: the version is raised before such data is written.
+/// A directory's version is raised before erasures or tenants are written, because release 0.1.0
+/// would ignore them.
 #[tokio::test]
 async fn only_later_features_raise_the_version() {
     assert_eq!(version_after(async |_| {}).await.0, 2);

@@ -9,8 +9,8 @@ const EXPECTED: &str = "DURACTOR_TEST_EXPECTED";
 const TEST: &str = "data_dir::environment::ignored_safety_setting_prevents_the_start";
 const KEY: &str = "8f3a1c5e9b7d2046a1b2c3d4e5f60718293a4b5c6d7e8f90aabbccddeeff0123";
 
-/// Cause: `Node::builder` does not read the environment. Consequence: the node wrote plaintext
-/// although `DURACTOR_ENCRYPTION_KEY_FILE` was set. Fix: it refuses to start.
+/// `Node::builder` does not read the environment, so it refuses to start if a variable such as
+/// `DURACTOR_ENCRYPTION_KEY_FILE` would be ignored.
 #[tokio::test]
 async fn ignored_safety_setting_prevents_the_start() {
     if let Ok(expected) = std::env::var(EXPECTED) {

@@ -166,8 +166,8 @@ mod slow {
         Cluster::start_with(parts(place, node)).await.unwrap()
     }
 
-    /// Cause: an old copy voted like any node. Consequence: it elected a leader that lacked a write
-    /// that it had acknowledged. Fix: its peers remember its counter.
+    /// A node started from an old copy of its directory must not help elect a leader that lacks a
+    /// write that the node acknowledged.
     #[tokio::test]
     #[ignore = "slow; .ci/full runs it"]
     async fn old_copy_does_not_elect_a_leader_without_its_writes() {

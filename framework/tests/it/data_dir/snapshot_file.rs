@@ -34,8 +34,6 @@ async fn total_in(dir: &Path) -> Result<i64, AskError> {
     total
 }
 
-/// Cause: a missing store was recreated. Consequence: the node started, and then rejected every
-/// command for a state whose events were deleted. Fix: it refuses to start.
 #[tokio::test]
 async fn missing_store_is_refused_until_it_returns_or_its_loss_is_accepted() {
     let (home, total) = used_directory().await;

@@ -107,8 +107,7 @@ async fn polls_beside(readers: usize) -> usize {
     polls.load(SeqCst)
 }
 
-/// Cause: every live query and cache followed the log by itself. Consequence: each commit woke all
-/// of them. Fix: one task per shard reads the commit, and wakes the readers that it matches.
+/// A commit wakes only the live queries and caches that it matches.
 #[tokio::test(start_paused = true)]
 async fn write_costs_no_more_beside_unrelated_readers() {
     let (few, many) = (polls_beside(21).await, polls_beside(210).await);

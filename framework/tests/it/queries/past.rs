@@ -54,9 +54,8 @@ async fn state_before_the_oldest_snapshot_is_an_error_once_events_are_deleted() 
     finish(node).await;
 }
 
-/// Cause: a snapshot's time was taken to be later than those of its events. Consequence: after an
-/// owner with a slow clock took one, the same time had another state. Fix: the events decide, and a
-/// snapshot that replaces events is never older than they are.
+/// Event timestamps decide the state at a past time, and a snapshot that replaces events is never
+/// older than they are.
 #[tokio::test(start_paused = true)]
 async fn snapshot_of_a_slow_clock_does_not_change_the_past() {
     let plain = EntitySettings::default();

@@ -58,9 +58,7 @@ async fn partitioned_cache_stops_serving_at_its_bound() {
     assert_eq!(cached.cache_stats().unwrap().hits, hits + 1, "the cache is confirmed again");
 }
 
-/// Cause: a stale read filled the cache like any other. Consequence: after a save that was not yet
-/// committed, the writer's own `get` returned the old value. Fix: only stale reads use such
-/// entries.
+/// Only stale reads use the cache entries that stale reads fill.
 #[tokio::test(start_paused = true)]
 async fn stale_read_does_not_hide_own_write() {
     let three = three_nodes().await;

@@ -114,8 +114,7 @@ async fn client_has_stores_batches_and_transactions() {
     }
 }
 
-/// Cause: only a shard's owner answered stale reads from other processes. Consequence: they failed
-/// without a quorum. Fix: a replica answers while it has no owner to refer them to.
+/// A replica answers stale reads from other processes while it has no owner to refer them to.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn last_replica_serves_stale_reads() {
     let home = tempfile::tempdir().unwrap();

@@ -36,8 +36,7 @@ fn without_url(dir: &Path) -> [NodeBuilder; 4] {
     [clustered("1"), clustered("0"), clustered("0").bootstrap(true), Node::builder(dir)]
 }
 
-/// Cause: a node with a database left no trace in its directory. Consequence: with a missing
-/// secret, the nodes formed an empty embedded cluster. Fix: the directory records the database.
+/// A node whose database URL is missing must not form an empty embedded cluster.
 #[tokio::test(start_paused = true)]
 async fn directory_of_a_database_is_refused_without_the_url() {
     let site = site(&SimulatedDatabase::new(1), 1);

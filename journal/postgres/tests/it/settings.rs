@@ -21,8 +21,6 @@ use crate::common::store::Store;
 
 on_both!(default_name_is_refused_only_in_a_conflict);
 
-/// Cause: a new cluster needed a name other than the default. Consequence: the documented settings
-/// of an earlier release no longer started. Fix: the default name causes only a warning.
 async fn default_name_is_refused_only_in_a_conflict(store: &Store) {
     let unnamed = || store.loader().set("cluster.name", Config::default().cluster.name);
     let unnamed = || unnamed().set("journal.lease_ms", "3000");

@@ -245,9 +245,7 @@ mod tests {
     use super::*;
     use crate::{disk::crash::CrashDisk, id::Term};
 
-    /// Cause: iterating over a segment's entities held the index lock throughout. Consequence: with
-    /// many entities, each iteration stalled writes for tens of milliseconds. Fix: the lock is held
-    /// for one chunk at a time. This test adds an entity during the iteration.
+    /// Iteration holds the index lock for only one chunk at a time, so it does not stall writes.
     #[test]
     fn entities_can_be_added_during_iteration() {
         let (disk, dir) = (CrashDisk::default(), Path::new("/log"));
@@ -265,8 +263,6 @@ mod tests {
         assert_eq!(live.entities_from(ShardId(1), 0).next(), None);
     }
 
-    /// Cause: every seek collected and sorted all entities of a segment. Consequence: a scrub took
-    /// quadratic time, and most of a node's CPU. Fix: the segment keeps the order.
     #[test]
     fn paging_visits_each_entity_once() {
         let (disk, dir) = (CrashDisk::default(), Path::new("/log"));

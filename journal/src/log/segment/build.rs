@@ -503,9 +503,6 @@ mod tests {
         }
     }
 
-    /// Cause: a file's whole index stayed in memory until the file was complete. Consequence:
-    /// receiving a checkpoint of a large shard, or rewriting it later, took gigabytes. Fix: the
-    /// excess is spilled to the file.
     #[test]
     fn spilled_index_matches_in_memory_index() {
         let entities = entities(0..2000);
@@ -539,9 +536,6 @@ mod tests {
         }
     }
 
-    /// Cause: the index was spilled only at the end of an entity. Consequence: receiving a shard
-    /// with one entity of 100 million batches took 2.4 GB. Fix: the index is also spilled within a
-    /// large entity.
     #[test]
     fn index_is_spilled_within_large_entity() {
         let entities = entities(0..1);

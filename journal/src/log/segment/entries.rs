@@ -373,9 +373,6 @@ mod tests {
         assert!(!entries.push(entry(2, 1)), "a duplicate");
     }
 
-    /// Cause: entries are moved to a newer segment in several parts, but their locations were
-    /// searched as if they were sorted. Consequence: a segment that still held some of them
-    /// appeared to be free.
     #[test]
     fn partially_moved_entries_are_found() {
         let mut entries = Entries::default();
@@ -412,9 +409,6 @@ mod tests {
         assert_eq!((entries.last_within(2), entries.moved), (None, false));
     }
 
-    /// Cause: after repeated partial rewrites, the second-to-last location of an entry was used.
-    /// Consequence: entries were located after their successors, and events were not found. Fix:
-    /// each rewrite is evaluated separately.
     #[test]
     fn partial_rewrite_keeps_old_locations() {
         let mut entries = Entries::default();

@@ -90,9 +90,7 @@ mod tests {
         sync_latency.commit_finished(|| more);
     }
 
-    /// Cause: the smoothed latency needed four commits of 1.5 s to reach 1 s, and until then the
-    /// delay dropped after each. Consequence: the node was marked unhealthy after 11 s instead of
-    /// 6 s. Fix: a slow commit is reported as it is.
+    /// A slow commit is reported at its full latency, without smoothing.
     #[tokio::test(start_paused = true)]
     async fn slow_disk_is_reported_without_gaps_and_one_slow_commit_only_briefly() {
         let (sync_latency, took) = (SyncLatency::default(), Duration::from_millis(1_500));

@@ -81,9 +81,6 @@ impl Offload for Counted {
     }
 }
 
-/// Cause: entries missing from the log's cache were read on another thread, even if they were in
-/// the page cache. Consequence: a new leader's first entries waited for a thread while the shard
-/// was unavailable. Fix: such entries are read inline.
 #[tokio::test(start_paused = true)]
 async fn entries_in_page_cache_are_read_inline() {
     let (disk, jobs) = (CrashDisk::default(), Arc::<Counted>::default());
@@ -100,9 +97,7 @@ async fn entries_in_page_cache_are_read_inline() {
     assert_eq!(jobs.0.load(Relaxed), before);
 }
 
-/// Cause: a new segment was synced every 4 MiB and a new sealed file every 8 MiB. Consequence: a
-/// concurrent group commit waited for the disk to write all of that, and a leadership transfer
-/// needs several group commits in sequence. Fix: less data is written between fsyncs.
+/// Frequent fsyncs limit how much data a concurrent group commit waits for.
 #[test]
 fn new_segment_is_synced_every_mebibyte() {
     let disk = CrashDisk::default();
@@ -110,8 +105,7 @@ fn new_segment_is_synced_every_mebibyte() {
     assert_eq!(disk.syncs(), 4, "expected one fsync per MiB");
 }
 
-/// Cause: a split needs a new segment, and waited until all of it was zero-filled. Consequence: its
-/// shard stalled for hundreds of milliseconds. Fix: the segment can end early.
+/// A split does not wait until the whole of its new segment is zero-filled.
 #[test]
 fn new_segment_can_end_early() {
     let (disk, size) = (CrashDisk::default(), (8 << 20, &mut |filled| filled < 2 << 20));
@@ -120,9 +114,8 @@ fn new_segment_can_end_early() {
     assert_eq!((live.capacity, live.capacity >> 20), (live.file.len().unwrap(), 2));
 }
 
-/// Cause: group commits waited for sealing as soon as the limit of unsealed segments was exceeded,
-/// but under load sealing only starts at that point. Consequence: each seal slowed all writes on
-/// the node for its whole duration. Fix: group commits wait only when one more segment is full.
+/// Under load, sealing starts only at the limit of unsealed segments, so group commits wait only
+/// once one more segment is full.
 #[tokio::test(start_paused = true)]
 async fn commits_tolerate_one_extra_unsealed_segment() {
     let disk = CrashDisk::default();
@@ -244,10 +237,8 @@ async fn segment_is_sealed_once_all_groups_release_it() {
     assert_eq!(last_seq(&log, 0).await, 58);
 }
 
-/// Cause: a torn tail was zeroed, and the zeros were lost (failed fsync, killed process or power
-/// failure). Consequence: a frame of the torn group commit followed a new frame and became part of
-/// the log, although it was never acknowledged. Fix: a frame must belong to the preceding frame's
-/// group commit or start a new one.
+/// If the zeros that erase a torn tail are lost, a leftover frame of the torn group commit must not
+/// become part of the log.
 #[tokio::test(start_paused = true)]
 async fn leftover_of_torn_tail_does_not_chain() {
     let segment = Path::new("/log/0000000000000001.log");
@@ -296,10 +287,8 @@ async fn leftover_of_torn_tail_does_not_chain() {
     assert_eq!(log.group(ShardId(0)).state().last.map(|id| id.index), Some(1));
 }
 
-/// Cause: the fsync of a segment's end frame failed when the next two segments already existed, and
-/// the reopened log continued in the next segment. Consequence: on the following start, the segment
-/// without an end frame was considered corrupted. Fix: the log continues in the segment that has no
-/// end frame.
+/// If the fsync of a segment's end frame fails, the reopened log continues in that segment, even if
+/// later segments exist.
 #[tokio::test(start_paused = true)]
 async fn writing_resumes_in_segment_without_end_frame() {
     let mut disk = CrashDisk::default();
@@ -322,10 +311,8 @@ async fn writing_resumes_in_segment_without_end_frame() {
     }
 }
 
-/// Cause: a superseded entry does not block sealing and is dropped when its segment is sealed,
-/// while the entry after it was in the next segment. Consequence: the log was considered corrupted
-/// because of the missing entries and failed to open. Fix: entries that follow the sealed data
-/// after a gap are also superseded, and are skipped.
+/// Sealing drops superseded entries, so the log must open even if the next segment continues them
+/// after a gap.
 #[tokio::test(start_paused = true)]
 async fn superseded_entries_after_a_sealed_gap_are_skipped() {
     let disk = CrashDisk::default();
@@ -388,9 +375,6 @@ impl Offload for Later {
     }
 }
 
-/// Cause: if a checkpoint arrived before the next segment existed, the writer created the segment.
-/// Consequence: while several shards moved to a node, its commits repeatedly waited for a segment
-/// to be zero-filled. Fix: the checkpoint waits instead.
 #[tokio::test(start_paused = true)]
 async fn checkpoint_waits_for_next_segment_without_blocking_commits() {
     let (disk, later) = (CrashDisk::default(), Arc::<Later>::default());
@@ -407,9 +391,8 @@ async fn checkpoint_waits_for_next_segment_without_blocking_commits() {
     installed.await.unwrap();
 }
 
-/// Cause: each checkpoint ends a nearly empty segment, and the next one was created at full size.
-/// Consequence: a node that received shards wrote more zeros than events. Fix: the next segment is
-/// short.
+/// Each checkpoint ends a nearly empty segment, so a full-size successor would mostly be wasted
+/// zero-filling.
 #[tokio::test(start_paused = true)]
 async fn segment_after_checkpoint_is_short() {
     let disk = CrashDisk::default();
@@ -457,10 +440,8 @@ async fn checkpoint_keeps_only_entries_that_continue_it() {
     }
 }
 
-/// Cause: an entry was partially applied because one of its writes needed a corrupted file.
-/// Consequence: its segment recorded that the shard had reached this entry. After the files were
-/// replaced and the segment was sealed, the entry was considered purged, although its writes were
-/// in a later segment. Fix: a segment records nothing beyond the files that replaced it.
+/// A segment records no progress beyond the files that replaced it, so a partially applied entry
+/// does not count as purged.
 #[tokio::test(start_paused = true)]
 async fn partially_applied_entry_survives_replacement_of_corrupted_files() {
     let of = |entity, expected| Op::event(entity, expected, vec![5; 9]);

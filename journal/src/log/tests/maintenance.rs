@@ -90,9 +90,8 @@ impl Fixture {
     }
 }
 
-/// Cause: deleted events were counted only in the newest file that contained one of them.
-/// Consequence: older files with nothing but deleted events were never compacted. Fix: they are
-/// counted in every file, back to the previous deletion.
+/// Deleted events are counted in every file back to the previous deletion, so older files are
+/// compacted too.
 #[tokio::test(start_paused = true)]
 async fn deletion_reclaims_space_in_all_files() {
     let mut fixture = Fixture::new(0).await;
@@ -107,9 +106,7 @@ async fn deletion_reclaims_space_in_all_files() {
     assert!(before.iter().zip(&after).all(|(before, after)| after * 2 < *before), "{after:?}");
 }
 
-/// Cause: a file's deleted-event count covered only deletions since the log was opened.
-/// Consequence: on a node that restarted occasionally, a file too large to merge was never
-/// compacted, however much of it was deleted. Fix: earlier deletions are counted after opening.
+/// Deletions from before the log was opened count toward a file's compaction.
 #[tokio::test(start_paused = true)]
 async fn deletion_before_restart_reclaims_space() {
     let mut fixture = Fixture::new(0).await;
@@ -124,9 +121,6 @@ async fn deletion_before_restart_reclaims_space() {
     assert!(after + 3000 < before, "{before} bytes before, {after} after");
 }
 
-/// Cause: after startup, the entities of each file were looked up in all newer files. Consequence:
-/// with thousands of files, nothing was merged for 15 minutes. Fix: each file is read once, newest
-/// first.
 #[tokio::test(start_paused = true)]
 async fn counting_deleted_events_reads_each_file_once() {
     let mut fixture = Fixture::new(0).await;
@@ -147,9 +141,8 @@ async fn counting_deleted_events_reads_each_file_once() {
     assert!(reads < 1000, "{reads} reads for 12 files with 21 entities");
 }
 
-/// Cause: finding an entity's deletion point read every newer file with any deletion. Consequence:
-/// with many files and entities, rewriting one file took hours. Fix: the search stops at the newest
-/// deletion. This test makes an intermediate file unreadable.
+/// An intermediate file is unreadable, so the lookup succeeds only if it stops at the newest
+/// deletion.
 #[tokio::test(start_paused = true)]
 async fn deletion_lookup_stops_at_newest_deletion() {
     let mut fixture = Fixture::new(0).await;
@@ -172,10 +165,7 @@ async fn deletion_lookup_stops_at_newest_deletion() {
     assert!(after + 3000 < before, "{before} bytes before, {after} after");
 }
 
-/// Cause: reading an entity's newest event, or the events after a snapshot, searched all files back
-/// to its first event. Consequence: with many files, the first command after an idle period was
-/// slow. Fix: the search stops once older files cannot contribute. This test makes the oldest file
-/// unreadable.
+/// The oldest file is unreadable, so reads of new events succeed only if they stop before it.
 #[tokio::test(start_paused = true)]
 async fn old_files_are_not_read_for_new_events() {
     let mut fixture = Fixture::new(0).await;
@@ -199,9 +189,7 @@ async fn old_files_are_not_read_for_new_events() {
     );
 }
 
-/// Cause: listing a shard's deletions scanned all its entities, even if none had any. Consequence:
-/// every new voter first read the indexes of all files. Fix: the log tracks which files contain
-/// deletions. This test makes all sealed files unreadable.
+/// All sealed files are unreadable, so the listing succeeds only if it skips them.
 #[tokio::test(start_paused = true)]
 async fn listing_deletions_skips_files_without_any() {
     let mut fixture = Fixture::new(0).await;
@@ -210,9 +198,8 @@ async fn listing_deletions_skips_files_without_any() {
     assert!(fixture.group.deletions().await.next().await.is_none());
 }
 
-/// Cause: looking up a new entity searched the directories of all files. Consequence: with many
-/// files, each entity's first event stalled its shard on every replica. Fix: each file's Bloom
-/// filter rules the entity out. This test makes the directory unreadable.
+/// The directory is unreadable, so the lookup succeeds only if the Bloom filter rules the entity
+/// out.
 #[tokio::test(start_paused = true)]
 async fn bloom_filter_skips_directory_for_new_entities() {
     let mut fixture = Fixture::new(1 << 20).await;
@@ -234,9 +221,7 @@ async fn bloom_filter_skips_directory_for_new_entities() {
     assert_eq!(fixture.log.head(&entity(0, 0), Seq::ZERO).await.unwrap().last_seq, Seq(1));
 }
 
-/// Cause: a merge that hit corruption was retried every second, and no other work ran. Consequence:
-/// none of the node's files were rewritten, and the corrupted ones were not fetched from another
-/// replica. Fix: a corrupted file is reported and skipped, and the others are merged.
+/// A corrupted file is reported and skipped, and the others are merged.
 #[tokio::test(start_paused = true)]
 async fn corrupted_file_does_not_block_other_merges() {
     let mut fixture = Fixture::new(64 << 10).await;
@@ -255,9 +240,7 @@ async fn corrupted_file_does_not_block_other_merges() {
     assert!(matches!(result, Err(JournalError::Corrupt(_))), "{result:?}");
 }
 
-/// Cause: if there was no disk space to seal a segment or merge files, no other work was tried.
-/// Consequence: a full disk stayed full, however much was deleted. Fix: compaction still runs,
-/// because it frees space.
+/// Compaction runs even if there is no space to seal or merge, because it frees space.
 #[tokio::test(start_paused = true)]
 async fn full_disk_reclaims_deleted_events() {
     let mut fixture = Fixture::new(0).await;
@@ -276,9 +259,7 @@ async fn full_disk_reclaims_deleted_events() {
     assert!(after[0] * 2 < before, "{before} bytes before, {after:?} after");
 }
 
-/// Cause: a file was compacted only once 30% of it was deleted or replaced, regardless of free disk
-/// space. Consequence: incoming checkpoints did not fit, although installed ones had made much data
-/// obsolete. Fix: the threshold is lower while disk space is low.
+/// The threshold is lower while disk space is low, which makes room for incoming checkpoints.
 #[tokio::test(start_paused = true)]
 async fn rejected_checkpoint_lowers_compaction_threshold() {
     let mut fixture = Fixture::new(0).await;
@@ -296,8 +277,6 @@ async fn rejected_checkpoint_lowers_compaction_threshold() {
     assert!(after + 1000 < before, "{before} bytes before, {after} after");
 }
 
-/// Cause: files were merged regardless of free disk space. Consequence: on a nearly full disk, each
-/// attempt used up the remaining space and still failed. Fix: free space is checked first.
 #[tokio::test(start_paused = true)]
 async fn merge_requires_free_disk_space() {
     let mut fixture = Fixture::new(0).await;
@@ -317,9 +296,6 @@ async fn merge_requires_free_disk_space() {
     assert!(begun.iter().all(|name| name.contains(".g1.")), "a merge was started: {begun:?}");
 }
 
-/// Cause: work that failed for lack of disk space was retried every second. Consequence: each
-/// attempt wasted writes and briefly left no space for other writers. Fix: retries back off until
-/// space is available.
 #[tokio::test(start_paused = true)]
 async fn sealing_backs_off_on_full_disk() {
     let disk = CrashDisk::default();
@@ -341,10 +317,8 @@ async fn sealing_backs_off_on_full_disk() {
     assert_eq!(fixture.sealed().len(), 1, "the segment should be sealed once there is disk space");
 }
 
-/// Cause: a segment was kept as long as it held an unapplied entry, and once a shard had moved to
-/// other nodes, this node never learned whether its last entries were committed. Consequence: the
-/// node sealed no more segments of any shard, even after restarts, and memory and disk filled up.
-/// Fix: such entries are rewritten to the newest segment.
+/// Unapplied entries are rewritten to the newest segment, because the node may never learn whether
+/// they were committed.
 #[tokio::test(start_paused = true)]
 async fn unapplied_entries_do_not_pin_segments() {
     let mut fixture = Fixture::new(64 << 10).await;
@@ -401,9 +375,7 @@ fn gate(disk: &CrashDisk, env: Env) -> (Env, Paths, threads::Sender<()>, Paths) 
     (Env { disk: Arc::new(disk.clone()), ..env }, creations, permit, renames)
 }
 
-/// Cause: segments were preallocated only between file rewrites. Consequence: during a long merge,
-/// the writer had to zero-fill the next segment itself, delaying all commits on the node. Fix:
-/// segments are also preallocated during a merge.
+/// The writer must not have to zero-fill the next segment itself during a long merge.
 #[tokio::test]
 async fn segments_are_preallocated_during_rewrites() {
     let disk = CrashDisk::default();
@@ -423,9 +395,6 @@ async fn segments_are_preallocated_during_rewrites() {
     assert!(first.ends_with(".log"), "{first} was created before the next segment");
 }
 
-/// Cause: no segment was sealed while files were being rewritten. Consequence: during a long merge,
-/// full segments piled up in memory and each commit waited for them in vain. Fix: due segments are
-/// sealed during the merge.
 #[tokio::test]
 async fn segments_are_sealed_during_rewrites() {
     let disk = CrashDisk::default();
@@ -455,9 +424,8 @@ async fn segments_are_sealed_during_rewrites() {
     maintained.await.unwrap().unwrap();
 }
 
-/// Cause: groups were asked to release entries only between rewrites, and a segment cannot be
-/// sealed until they do. Consequence: segments piled up in memory during rewrites that took hours.
-/// Fix: groups are also asked during a rewrite.
+/// Groups are asked to release entries during a rewrite too, because a segment cannot be sealed
+/// until they do.
 #[tokio::test]
 async fn groups_release_entries_during_rewrites() {
     let disk = CrashDisk::default();
@@ -503,9 +471,6 @@ impl Offload for Panics {
     }
 }
 
-/// Cause: a worker's panic went unreported, for example if its logger could not write to a full
-/// disk. Consequence: writes waited forever while the node appeared healthy. Fix: the panic fails
-/// the log.
 #[tokio::test]
 async fn worker_panic_fails_the_log() {
     for worker in ["duractor-log", "duractor-log-maintenance"] {

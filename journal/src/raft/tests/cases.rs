@@ -1,4 +1,4 @@
-//! Regression tests for cases found by simulation.
+//! Tests of individual replication scenarios.
 
 use futures_util::FutureExt;
 use openraft::{
@@ -60,11 +60,8 @@ async fn committed_membership(node: &LogJournal) -> RaftMembership {
     node.replica(SHARD).expect("runs").raft.with_raft_state(read_membership).await.expect("runs")
 }
 
-/// Cause: a change was considered complete based on the union of all voters. While voters are being
-/// added, that already equals the desired set, although every decision still needs a quorum of the
-/// old voters. Consequence: a change that was retried after a leader stopped in joint consensus was
-/// reported as complete, and losing one old voter then lost the quorum permanently. Fix: a change
-/// is complete only once the desired set alone is committed.
+/// A change is complete only once the desired voter set alone is committed, even if the joint
+/// configuration already has the same voters.
 #[tokio::test(start_paused = true)]
 async fn retried_change_leaves_joint_consensus() {
     let (cluster, owner) = in_joint_consensus().await;
@@ -191,9 +188,8 @@ async fn stream(
     responses.expect("a stream").collect().await
 }
 
-/// Cause: the store waited for a vote twice, when it was granted and when its candidate had won.
-/// Consequence: a leadership transfer took two extra fsyncs while the shard was unavailable. Fix:
-/// the second wait is skipped if the first vote and all entries are on disk.
+/// The store does not wait for a vote again when its candidate wins, if the vote and all entries
+/// are already on disk.
 #[tokio::test]
 async fn committing_a_durable_vote_does_not_wait() {
     let node = storage_suite::open_log().await;
@@ -213,11 +209,7 @@ async fn committing_a_durable_vote_does_not_wait() {
     assert!(store.save_vote(&won(2, 7)).now_or_never().is_none(), "the entry is not yet durable");
 }
 
-/// Cause: the engine uses a binary search, with eight entries and one round trip per step, to find
-/// how much of a new leader's log a follower has. Consequence: with a few thousand entries, the
-/// first entry of a term committed ten or more round trips after the election, which under load was
-/// half of the shard's downtime. Fix: the follower is probed for several entries at once, newest
-/// first.
+/// A new leader finds the end of a follower's log by probing several entries at once, newest first.
 #[tokio::test(start_paused = true)]
 async fn new_leader_does_not_resend_entries() {
     let cluster = Cluster::of_three().await;
@@ -243,9 +235,7 @@ async fn new_leader_does_not_resend_entries() {
     cluster.end().await;
 }
 
-/// Cause: leadership transfer messages used the heartbeat lane, which goes through the actors of
-/// the link's session. Consequence: each took three times as long while the shard was unavailable.
-/// Fix: they use the data lane, and the control lane only if that is full.
+/// Transfer messages use the slower control lane only if the data lane is full.
 #[tokio::test(start_paused = true)]
 async fn leadership_transfer_uses_data_lane() {
     let cluster = Cluster::of_three().await;
@@ -275,9 +265,7 @@ async fn leadership_transfer_uses_data_lane() {
     cluster.end().await;
 }
 
-/// Cause: the next leader saved its own vote and then requested the old leader's. Consequence: a
-/// leadership transfer was leaderless for an extra round trip and fsync. Fix: the old leader sends
-/// its vote along with the transfer request.
+/// The old leader sends its vote along with the transfer request, which saves a round trip.
 #[tokio::test(start_paused = true)]
 async fn transferring_leader_sends_unsolicited_vote() {
     let (cluster, owner, next) = ready_for_transfer().await;
@@ -293,9 +281,7 @@ async fn transferring_leader_sends_unsolicited_vote() {
     cluster.end().await;
 }
 
-/// Cause: a leadership transfer waited 2 seconds for its target only. Consequence: if the target
-/// died just then, the old leader led again after about 300 ms but served nothing until the 2
-/// seconds had passed. Fix: a transfer fails as soon as any other member leads.
+/// A transfer whose target dies must not keep the shard unavailable until its timeout.
 #[tokio::test(start_paused = true)]
 async fn transfer_fails_once_another_member_leads() {
     let (cluster, owner, next) = ready_for_transfer().await;
@@ -320,9 +306,7 @@ async fn unsolicited_vote_needs_no_request() {
     assert!(link.vote(request, RPCOption::new(timeout)).await.is_ok());
 }
 
-/// Cause: a new leader probed its followers' logs and owned the shard only once a quorum had
-/// responded. Consequence: the claim waited for a round trip while the shard was unavailable. Fix:
-/// followers report their logs with their votes, and a claim, which a quorum must accept anyway,
+/// Followers report their logs with their votes, and a claim, which a quorum must accept anyway,
 /// does not wait for a lease.
 #[tokio::test(start_paused = true)]
 async fn new_leader_owns_shard_before_any_append_response() {
@@ -341,10 +325,8 @@ async fn new_leader_owns_shard_before_any_append_response() {
     cluster.end().await;
 }
 
-/// Cause: the engine did not expect a follower to lack acknowledged entries. Consequence: a
-/// follower whose disk had been restored to an earlier state was sent the later entries in a tight
-/// loop, but never the missing ones, and this was not reported. Fix: it is caught up from its
-/// current position and reported in the status.
+/// A follower that lacks acknowledged entries is caught up from its current position and reported
+/// in the status.
 #[tokio::test(start_paused = true)]
 async fn follower_that_lost_writes_is_caught_up_and_reported() {
     let mut cluster = Cluster::of_three().await;
@@ -372,9 +354,6 @@ async fn follower_that_lost_writes_is_caught_up_and_reported() {
     cluster.end().await;
 }
 
-/// Cause: each read on a shard's owner queried the engine twice. Consequence: in a cluster, this
-/// dominated read latency. Fix: a read caches the lease, and anything that ends the lease early
-/// invalidates the cache.
 #[tokio::test(start_paused = true)]
 async fn cached_lease_is_invalidated_when_leadership_may_change() {
     let cluster = Cluster::of_three().await;
@@ -402,10 +381,8 @@ async fn cached_lease_is_invalidated_when_leadership_may_change() {
     cluster.end().await;
 }
 
-/// Cause: a request that found the link full ended the stream, and the responses to earlier
-/// requests were dropped. Consequence: the leader restarted with entries that the follower already
-/// had and overloaded the link again, so a follower that lagged by more than the link's buffer
-/// never caught up. Fix: the request waits for buffer space.
+/// A request waits for buffer space, so a follower that lags by more than the link's buffer catches
+/// up.
 #[tokio::test(start_paused = true)]
 async fn entries_wait_for_link_capacity() {
     let single_frame = Arc::new(SingleFrameTransport::default());
@@ -436,9 +413,7 @@ async fn entries_wait_for_link_capacity() {
     assert!(matches!(responses.as_slice(), [Err(_)]), "{responses:?}");
 }
 
-/// Cause: every request timed out after two election timeouts. Consequence: if multi-megabyte
-/// entries took longer to arrive, they were resent indefinitely and the shard accepted no more
-/// writes. Fix: the timeout includes their transfer time on a slow link.
+/// A request's timeout includes the transfer time of its entries on a slow link.
 #[tokio::test(start_paused = true)]
 async fn timeout_scales_with_entry_size() {
     let transport = SingleFrameTransport { delay: Duration::from_secs(1), ..Default::default() };
@@ -455,9 +430,7 @@ async fn timeout_scales_with_entry_size() {
     }
 }
 
-/// Cause: a leader could not send heartbeats while the data lane was full. Consequence: one 16 MB
-/// batch cost a node the leadership of all its shards. Fix: heartbeats fall back to the control
-/// lane.
+/// Heartbeats fall back to the control lane.
 #[tokio::test(start_paused = true)]
 async fn heartbeats_get_through_when_data_lane_is_full() {
     let cluster = Cluster::of_three().await;
@@ -473,9 +446,8 @@ async fn heartbeats_get_through_when_data_lane_is_full() {
     cluster.end().await;
 }
 
-/// Cause: when a new leader probed a follower's log, it took the time after sending the probe.
-/// Consequence: if the process stalled in between, a response from before the stall granted a lease
-/// after it, when another leader might have been elected. Fix: the time is taken before sending.
+/// A stall after sending a probe must not let an old response grant a lease once another leader may
+/// have been elected.
 #[tokio::test(start_paused = true)]
 async fn lease_is_measured_from_before_probe_is_sent() {
     let transport = SingleFrameTransport { stall: Duration::from_secs(1), ..Default::default() };
@@ -489,12 +461,8 @@ async fn lease_is_measured_from_before_probe_is_sent() {
     assert_eq!(leader.network.lease.seen_by_quorum(2, &membership(&[&[1, 2]], &[])), Some(began));
 }
 
-/// Cause: a checkpoint replaced the whole log, including later entries that the replica had already
-/// written and acknowledged (the response was lost, so the leader did not know). The engine keeps
-/// those entries and relies on them. Consequence: committed entries were on fewer disks than a
-/// quorum, and the replica, which the leader believed to have them, stopped following. Fix: a
-/// replica that has the checkpoint's cut entry needs no checkpoint, and entries that continue a
-/// checkpoint are kept.
+/// A replica that has the checkpoint's cut entry needs no checkpoint, and entries that continue a
+/// checkpoint are kept, because the replica may have acknowledged them.
 #[tokio::test(start_paused = true)]
 async fn checkpoint_keeps_later_entries() {
     let cluster = Cluster::new(2).await;
@@ -561,9 +529,7 @@ async fn with_rate_limit(copy_bytes_per_s: u64, events: u64) -> (Cluster, Arc<Lo
     (cluster, owner, last)
 }
 
-/// Cause: checkpoints were sent as fast as the receiver accepted them. Consequence: they took disk
-/// and network bandwidth from live traffic. Fix: a rate limit across all checkpoints that a node
-/// sends.
+/// One rate limit applies across all checkpoints that a node sends.
 #[tokio::test(start_paused = true)]
 async fn checkpoint_transfer_is_rate_limited() {
     let (cluster, owner, last) = with_rate_limit(1_000_000, 8).await;
@@ -579,9 +545,8 @@ async fn checkpoint_transfer_is_rate_limited() {
     cluster.end().await;
 }
 
-/// Cause: a checkpoint is abandoned after a minute of inactivity, and the sender was silent while
-/// it waited for the rate limit. Consequence: with many or large chunks waiting, no checkpoint ever
-/// completed. Fix: the sender polls the receiver while it waits.
+/// The sender polls the receiver while it waits for the rate limit, so the checkpoint is not
+/// abandoned as inactive.
 #[tokio::test(start_paused = true)]
 async fn checkpoint_survives_long_delay_between_chunks() {
     // Each chunk takes 71 seconds.
@@ -593,11 +558,8 @@ async fn checkpoint_survives_long_delay_between_chunks() {
     cluster.end().await;
 }
 
-/// Cause: a leader released its log up to the newest segments, even while members were receiving a
-/// checkpoint or catching up. Consequence: by the time its checkpoint arrived, a new replica needed
-/// released entries and got another checkpoint; and a slow follower kept its leader from releasing
-/// anything. Fix: the log is retained for live members until too many segments are waiting, after
-/// which they are sent no more of it.
+/// A leader retains its log for live members until too many segments are waiting, and then sends
+/// them no more of it.
 #[tokio::test(start_paused = true)]
 async fn log_is_retained_for_lagging_members_up_to_a_limit() {
     let cluster = Cluster::of_three().await;
@@ -620,9 +582,7 @@ async fn log_is_retained_for_lagging_members_up_to_a_limit() {
     cluster.end().await;
 }
 
-/// Cause: a leader stopped in joint consensus, and its successor left the group in that state.
-/// Consequence: the group still needed a quorum of the outgoing voters, and was lost with them.
-/// Fix: the current leader completes the change.
+/// A leader that finds its group in joint consensus completes its predecessor's change.
 #[tokio::test(start_paused = true)]
 async fn leader_completes_abandoned_voter_change() {
     let (cluster, owner) = in_joint_consensus().await;
@@ -642,9 +602,8 @@ async fn begin_checkpoint(node: &LogJournal, shard: ShardId, ahead: u64) -> Hand
     checkpoint_receive::begin(&replica, member(9), vote, cut).await
 }
 
-/// Cause: a checkpoint whose sender had died stayed open, even if the replica had since caught up
-/// from entries. Consequence: its file, as large as the shard, stayed on disk until the node
-/// restarted. Fix: it is removed once the replica no longer needs it, or after a long idle period.
+/// A checkpoint whose sender has died is removed once the replica has caught up, or after a long
+/// idle period.
 #[tokio::test(start_paused = true)]
 async fn partial_checkpoint_is_removed() {
     let disk = CrashDisk::default();
@@ -695,9 +654,7 @@ async fn abandoned_checkpoint_does_not_block_others() {
     node.shutdown().await;
 }
 
-/// Cause: only entries that had reached the log counted as queued, which is at most eight per
-/// shard. Consequence: on a slow disk, the unproposed writes grew without bound. Fix: they count as
-/// well.
+/// Writes count as queued before they reach the log, so they stay bounded on a slow disk.
 #[tokio::test(start_paused = true)]
 async fn unproposed_writes_cause_backpressure() {
     let config = LogConfig { segment_bytes: 4 << 20, queue_bytes: 1 << 20, ..log_config() };
@@ -715,9 +672,8 @@ async fn unproposed_writes_cause_backpressure() {
     node.shutdown().await;
 }
 
-/// Cause: a replica whose checkpoint had only just begun has a vote for its leader and nothing
-/// else. Consequence: if the other nodes were lost and this one was forced into a new cluster, the
-/// shard never got a leader. Fix: the vote is reset.
+/// A replica whose checkpoint has only just begun has nothing but a vote, which must not keep the
+/// shard leaderless in a forced cluster.
 #[tokio::test(start_paused = true)]
 async fn forced_recovery_resets_shard_with_only_a_vote() {
     let disk = CrashDisk::default();
@@ -765,9 +721,8 @@ async fn default_number_of_shards_opens_any_log() {
     assert!(matches!(other.map(drop), Err(JournalError::Incompatible { .. })));
 }
 
-/// Cause: an import combined events that had the same timestamp into one batch, across the point up to
-/// which they were then deleted. Consequence: after a restore, every purge failed, so no erasure
-/// completed. Fix: the framework's events are not combined.
+/// An import does not combine framework events into one batch, even if they have the same
+/// timestamp.
 #[tokio::test(start_paused = true)]
 async fn imported_events_of_the_framework_can_be_purged_up_to_any_of_them() {
     let cluster = Cluster::new(1).await;

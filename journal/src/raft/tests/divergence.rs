@@ -35,8 +35,7 @@ async fn elect(nodes: &mut Nodes) -> (u32, Term) {
     (leader, nodes.running[&leader].group(SHARD).term)
 }
 
-/// Cause: a replica followed the second leader of a term. Consequence: that leader committed other
-/// entries in place of acknowledged ones. Fix: the replica moves to the next term.
+/// A replica that sees a second leader of its term moves to the next term instead of following it.
 #[tokio::test(start_paused = true)]
 async fn second_leader_of_a_term_is_deposed_before_it_commits() {
     let (mut nodes, term) = rolled_back(true).await;

@@ -439,11 +439,8 @@ async fn leadership_transfer_and_membership_change() {
     cluster.end().await;
 }
 
-/// Cause: a follower that restarted within a leader's lease voted immediately, because it had
-/// forgotten that it had acknowledged that leader. Consequence: the partitioned leader kept serving
-/// reads under its lease while its successor was writing, which caused stale reads in 12 of 50,000
-/// simulated runs. Fix: a replica that may have made a promise neither grants nor requests votes
-/// for one lease period after it starts.
+/// A replica that may have acknowledged a leader neither grants nor requests votes for one lease
+/// period after it starts.
 #[tokio::test(start_paused = true)]
 async fn restarted_replica_honors_leader_lease() {
     let mut cluster = Cluster::of_three().await;
@@ -475,9 +472,7 @@ async fn restarted_replica_honors_leader_lease() {
     cluster.end().await;
 }
 
-/// Cause: every process numbered its requests from 1. Consequence: a slow follower's response to a
-/// leader that had since restarted was taken for the response to another request, as a false
-/// acknowledgement or as a conflict that made the engine panic. Fix: the ids begin at random.
+/// A late response to a leader's previous process must not match a request of its new one.
 #[tokio::test(start_paused = true)]
 async fn restarted_nodes_do_not_repeat_request_ids() {
     let mut cluster = Cluster::of_three().await;
@@ -502,9 +497,7 @@ async fn restarted_nodes_do_not_repeat_request_ids() {
     cluster.end().await;
 }
 
-/// Cause: applying an entry may require reading the entity's last event, but only damage found by
-/// readers was repaired. Consequence: a follower with damage at that location failed, restarted and
-/// failed at the same entry indefinitely. Fix: it fetches the files from another replica and
+/// A follower that hits damage while applying an entry fetches the files from another replica and
 /// continues.
 #[tokio::test(start_paused = true)]
 async fn follower_that_cannot_apply_entry_is_repaired() {
@@ -533,9 +526,7 @@ async fn follower_that_cannot_apply_entry_is_repaired() {
     cluster.end().await;
 }
 
-/// Cause: only data that failed verification was repaired, not data that the disk could not read.
-/// Consequence: a follower with a bad sector failed at the same entry indefinitely. Fix: its files
-/// are replaced if the read error recurs.
+/// A follower's files are replaced if a read error, such as from a bad sector, recurs.
 #[tokio::test(start_paused = true)]
 async fn follower_with_read_errors_is_repaired() {
     let mut cluster = Cluster::of_three().await;
@@ -560,9 +551,8 @@ async fn follower_with_read_errors_is_repaired() {
     cluster.end().await;
 }
 
-/// Cause: on a full disk, entries wait for space, a vote waits behind them, and the engine waits
-/// for the vote. Consequence: the engine could not be stopped, and the node's shutdown hung. Fix:
-/// the log is stopped first if an engine does not stop in time.
+/// A shutdown completes even if an engine waits for a vote that is queued behind entries that need
+/// disk space.
 #[tokio::test(start_paused = true)]
 async fn node_with_full_disk_shuts_down() {
     let cluster = Cluster::of_three().await;
@@ -581,10 +571,8 @@ async fn node_with_full_disk_shuts_down() {
     cluster.end().await;
 }
 
-/// Cause: a node that had been down for a long time received checkpoints of all its shards at once,
-/// and the replaced data stayed until it made up 30% of a file. Consequence: it needed up to twice
-/// its usual disk space, and with less it never caught up on all shards. Fix: if space is low,
-/// checkpoints arrive one at a time and the replaced data is removed.
+/// If disk space is low, checkpoints arrive one at a time and the data that they replace is
+/// removed.
 #[tokio::test(start_paused = true)]
 async fn node_with_space_for_one_extra_shard_catches_up() {
     const SHARDS: u16 = 8;
@@ -646,9 +634,7 @@ async fn node_with_space_for_one_extra_shard_catches_up() {
     leader.shutdown().await;
 }
 
-/// Cause: nothing released the entries of a stopped replica, for example during a repair.
-/// Consequence: no segment on its node was sealed for hours, for any shard, and memory filled up.
-/// Fix: applied entries are released.
+/// The applied entries of a stopped replica are released, so its node can still seal segments.
 #[tokio::test(start_paused = true)]
 async fn stopped_replica_does_not_pin_segments() {
     let (net, disks) = (Arc::<Net>::default(), [(); 2].map(|()| CrashDisk::default()));
@@ -733,9 +719,7 @@ async fn segments_with_large_indexes_are_sealed_early_unless_a_member_needs_them
     }
 }
 
-/// Cause: a follower's engine woke 100 times per second to check its election timeout, even while
-/// it was in contact with its leader. Consequence: an idle node with many groups was busy. Fix:
-/// elections are disabled while a replica follows a leader.
+/// Election timers do not wake a replica while it follows a leader.
 #[tokio::test(start_paused = true)]
 async fn follower_is_woken_only_by_its_leader() {
     let cluster = Cluster::of_three().await;
@@ -755,9 +739,7 @@ async fn follower_is_woken_only_by_its_leader() {
     cluster.end().await;
 }
 
-/// Cause: a leader does not step down when the others are unreachable, so it reported itself as
-/// leader forever. Consequence: the last node of a cluster reported that it was ready but served
-/// nothing. Fix: it reports itself only while a quorum acknowledges it.
+/// A leader reports itself only while a quorum acknowledges it.
 #[tokio::test(start_paused = true)]
 async fn leader_without_quorum_reports_no_leader() {
     let cluster = Cluster::of_three().await;
@@ -771,11 +753,8 @@ async fn leader_without_quorum_reports_no_leader() {
     cluster.end().await;
 }
 
-/// Cause: a replica that is removed while it is partitioned is never notified, because the leader
-/// stops sending to it. Consequence: it reported its last known leader forever, or none after a
-/// restart, and its node never became ready again. Fix: a replica without leader contact asks its
-/// peers for the membership. If it is added again, the leader contacts it and it rejoins
-/// immediately.
+/// A replica without leader contact asks its peers for the membership. If it is added again, the
+/// leader contacts it and it rejoins immediately.
 #[tokio::test(start_paused = true)]
 async fn partitioned_replica_detects_its_removal() {
     let cluster = Cluster::new(4).await;

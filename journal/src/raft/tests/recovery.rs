@@ -144,9 +144,8 @@ impl Nodes {
     }
 }
 
-/// Cause: nothing proved that the last group commit was durable until the next write or shutdown.
-/// Consequence: node 1 discarded a damaged write as a torn tail and elected a leader with node 3,
-/// which erased the write from node 2 as well. Fix: an idle log writes a durability mark.
+/// An idle log writes a durability mark, so damage to its last write is not discarded as a torn
+/// tail.
 #[tokio::test(start_paused = true)]
 async fn damage_after_idle_time_is_reported_and_the_write_survives() {
     let mut nodes = Nodes::with_write_on_two(1, Duration::from_secs(3)).await;
@@ -282,8 +281,7 @@ async fn with_skipped_voter() -> Nodes {
     nodes
 }
 
-/// Cause: a checkpoint showed no conflict. Consequence: a skipped voter silently lost its writes,
-/// and kept snapshots that included them. Fix: it recognizes the gap in the terms.
+/// A skipped voter recognizes the gap in the terms instead of silently losing its writes.
 #[tokio::test(start_paused = true)]
 async fn skipped_voter_refuses_a_checkpoint() {
     let mut nodes = with_skipped_voter().await;
@@ -293,8 +291,8 @@ async fn skipped_voter_refuses_a_checkpoint() {
     nodes.expect_two_histories(2).await;
 }
 
-/// Cause: any request for a voter's log showed that it had not been skipped. Consequence: the voter
-/// silently lost its writes. Fix: the leader's log before the gap decides.
+/// The leader's log before the gap in the terms decides whether a voter was skipped, not a later
+/// request for the voter's log.
 #[tokio::test(start_paused = true)]
 async fn later_recovery_does_not_clear_a_skipped_voter() {
     let mut nodes = with_skipped_voter().await;
@@ -385,8 +383,8 @@ async fn with_voter_cut_off_after_a_skip(has_write: bool) -> Nodes {
     nodes
 }
 
-/// Cause: a voter disregarded the gap once a recovery had counted it. Consequence: it silently lost
-/// its writes if a later round skipped it. Fix: the leader's log before the gap decides.
+/// A voter that one round of recovery counts and a later round skips must not silently lose its
+/// writes.
 #[tokio::test(start_paused = true)]
 async fn voter_that_is_skipped_after_it_was_counted_refuses() {
     with_voter_cut_off_after_a_skip(true).await.expect_two_histories(2).await;
@@ -461,9 +459,8 @@ async fn lost_vote_is_not_given_again() {
     assert!(!is_granted().await && !is_followed().await, "after the recovery");
 }
 
-/// Cause: a quorum that confirmed the leader could still vote for an absent candidate. Consequence:
-/// that candidate won with node 1's lost vote, while node 1 helped the old leader to commit writes.
-/// Fix: the quorum commits an entry that the candidate lacks.
+/// The quorum that confirms the leader commits an entry that the absent candidate lacks, so node
+/// 1's lost vote cannot elect that candidate.
 #[tokio::test(start_paused = true)]
 async fn absent_candidate_cannot_win_with_a_lost_vote() {
     let (mut nodes, _) = Nodes::new(5, 2).await;

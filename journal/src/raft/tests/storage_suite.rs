@@ -165,9 +165,8 @@ async fn store_passes_openraft_suite() {
     Suite::test_all(Machines::default()).await.expect("the suite passes");
 }
 
-/// Cause: the engine purges entries without waiting for the replication tasks that it has closed.
-/// Consequence: such a task read a purged entry, and the error stopped the replica. Fix: it gets no
-/// entries instead.
+/// A closed replication task can still read after a purge, and must get no entries instead of an
+/// error.
 #[tokio::test(start_paused = true)]
 async fn replicating_purged_entries_is_not_a_storage_error() {
     let node = open_log().await;

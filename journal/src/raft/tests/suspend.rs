@@ -23,9 +23,7 @@ impl Clock for SuspendedClock {
     }
 }
 
-/// Cause: the lease was timed only by the monotonic clock, which stops during a suspend.
-/// Consequence: a resumed leader served reads although another may have been elected. Fix: a
-/// suspend ends the lease.
+/// A suspend ends the leader's lease, although the monotonic clock stops during it.
 #[tokio::test(start_paused = true)]
 async fn suspended_leader_needs_a_quorum_to_read() {
     let clock = Arc::new(SuspendedClock::default());

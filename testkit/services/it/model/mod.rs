@@ -243,15 +243,12 @@ fn programs_behave_as_the_model() {
     sim().seeds(6).test("model::programs_behave_as_the_model", script);
 }
 
-/// Cause: a reminder fired while one that was due earlier still waited for its commit. Consequence:
-/// they ran out of order. Fix: it waits for that commit.
 #[test]
 fn reminder_waits_for_an_earlier_one_that_is_not_committed() {
     passes(sim(), 392, script);
 }
 
-/// Cause: an entity that restarted during a lookup handled the command before the step had ended.
-/// Consequence: the command expired at once. Fix: it waits for that step again.
+/// An entity that restarts during a lookup waits for that step again before it handles the command.
 #[test]
 fn lookup_survives_a_restart_of_its_entity() {
     passes(sim(), 201, script);

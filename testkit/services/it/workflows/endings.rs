@@ -12,8 +12,7 @@ fn refund_after_a_sleep(flow: &Flow) {
     });
 }
 
-/// Cause: a cancellation failed the sleeps of compensations too. Consequence: the refund after the
-/// sleep never happened. Fix: compensations are shielded.
+/// A cancellation does not fail the sleeps of compensations.
 #[test]
 fn compensation_sleeps_after_a_cancellation() {
     deploy(async |flow, _| {

@@ -2,8 +2,7 @@
 
 use super::*;
 
-/// Cause: the digest of an input ignored the order of its bytes. Consequence: `cust-21` matched the
-/// step of `cust-12`, which was then charged twice. Fix: inputs are compared by value.
+/// Inputs are compared by value, so `cust-21` does not match the step of `cust-12`.
 #[test]
 fn step_with_the_same_bytes_in_another_order_does_not_match() {
     let in_order = |customers: [u64; 2]| {
@@ -72,9 +71,8 @@ fn equal_steps_keep_their_results_when_one_moves_to_the_line_of_the_other() {
     });
 }
 
-/// Cause: `patched` was true wherever no recorded step followed. Consequence: a run that owed 30 was
-/// charged 60. Fix: it is true only at an event that no code has handled before, and only if the run
-/// has not had another answer for that name.
+/// `patched` is true only at an event that no code has handled before, and only if the run has not
+/// had another answer for that name.
 #[test]
 fn patch_applies_only_from_the_next_event_on_and_has_one_answer() {
     let release = |is_patched: bool| {
@@ -123,8 +121,8 @@ fn patch_applies_to_the_event_at_which_the_old_code_failed() {
     });
 }
 
-/// Cause: a cancellation completed futures in the order of their creation, which `select!` makes
-/// random. Consequence: replays took other branches. Fix: the futures have a fixed rank.
+/// A cancellation completes futures in a fixed order, although `select!` creates them in a random
+/// one.
 #[test]
 fn select_over_async_blocks_takes_the_same_branch_on_cancel() {
     deploy(async |flow, _| {
@@ -150,8 +148,7 @@ fn select_over_async_blocks_takes_the_same_branch_on_cancel() {
     });
 }
 
-/// Cause: only the reminder ended a sleep. Consequence: a signal won over a deadline that had passed
-/// while the node was stopped. Fix: every turn first ends the sleeps that are due.
+/// A deadline that passes while the node is stopped wins over a later signal.
 #[test]
 fn deadline_precedes_a_late_signal() {
     deploy(async |flow, _| Ok(vec![flow.signal_within::<Note>(secs(2)).await?.0]));

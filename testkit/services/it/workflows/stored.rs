@@ -125,8 +125,8 @@ fn resume(history: Vec<Stored>) -> (Calls, Vec<Stored>) {
     (calls, kit.events().iter().map(stored).collect())
 }
 
-/// Cause: the digest of an input ignored the order of its bytes. Consequence: after a restore,
-/// `cust-21` got the key of `cust-12`. Fix: keys derive from the input's value.
+/// Keys derive from the input's value, so `cust-21` does not get the key of `cust-12` after a
+/// restore.
 #[test]
 fn lost_calls_keep_their_own_keys_in_any_order() {
     let keys = |start, customers: [u64; 2]| {
@@ -141,8 +141,7 @@ fn lost_calls_keep_their_own_keys_in_any_order() {
     assert!(old.len() == 2 && old.keys().eq(keys(&[OLD_START][..], [21, 12]).keys()));
 }
 
-/// Cause: equal calls were counted per version, which is not part of the key. Consequence: the first
-/// call of a new version repeated a key. Fix: they are counted across versions.
+/// The version is not part of a key, so equal calls are counted across versions.
 #[test]
 fn raised_version_does_not_repeat_a_key() {
     deploy(async |flow, _| {
@@ -287,9 +286,7 @@ fn only_released_records_are_written_until_every_member_has_level_8() {
     });
 }
 
-/// Cause: a node that had not read the cluster state yet started runs as if beside an earlier
-/// release. Consequence: they lost their progress, and had keys that a restore changes. Fix: the start
-/// is retried until the level is known.
+/// A run's start is retried until the node has read the cluster's level.
 #[test]
 fn run_does_not_start_while_the_level_is_unknown() {
     let sim = Sim::new(|node, _: &World| {

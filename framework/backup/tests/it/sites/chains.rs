@@ -41,8 +41,7 @@ async fn assert_replicating([a, standbys @ ..]: &[Node; 4], sites: &[Site; 3]) {
     }
 }
 
-/// Cause: only the name of a new source was checked. Consequence: standbys could follow each other,
-/// and replication stopped without a problem in any status. Fix: the whole chain is checked.
+/// The check covers the whole chain of sources, so standbys cannot follow each other.
 #[tokio::test(start_paused = true)]
 async fn a_source_that_would_close_a_cycle_is_rejected() {
     let (net, disks) = setup();

@@ -25,9 +25,7 @@ fn assert_unready(node: &Node, text: &str) {
     assert!(reason.contains(text), "{reason}");
 }
 
-/// Cause: a site's age counted from its first role, and a cluster without a role never replaced a
-/// primary. Consequence: a migration's target that was started too early kept its source from
-/// serving, or fenced it. Fix: a site with data wins, and then the older cluster.
+/// Between two primaries, the site with data wins, and then the older cluster.
 #[tokio::test(start_paused = true)]
 async fn a_source_outranks_a_target_that_became_a_primary_first() {
     for (is_written, is_cut_off) in [(false, false), (false, true), (true, false), (true, true)] {
@@ -70,8 +68,8 @@ async fn an_empty_primary_yields_to_newer_data_even_if_it_has_a_standby() {
     }
 }
 
-/// Cause: a peer that ran without site settings counted as silent. Consequence: an empty target
-/// accepted writes beside its source. Fix: it waits, and follows the source once that has a role.
+/// An empty target accepts no writes beside its source, and follows the source once the source has
+/// a role.
 #[tokio::test(start_paused = true)]
 async fn an_empty_cluster_waits_for_a_peer_that_has_no_site_settings() {
     let (net, disks) = setup();
@@ -90,8 +88,6 @@ async fn an_empty_cluster_waits_for_a_peer_that_has_no_site_settings() {
     stop([a, b]).await;
 }
 
-/// Cause: readiness ignored the site's role. Consequence: a site that rejected every command was
-/// ready and healthy. Fix: it is not ready until it has a role.
 #[tokio::test(start_paused = true)]
 async fn a_site_that_cannot_get_a_role_is_not_ready() {
     let (net, disks) = setup();
@@ -112,8 +108,7 @@ async fn a_site_that_cannot_get_a_role_is_not_ready() {
     stop([a]).await;
 }
 
-/// Cause: `site.follow` had to name a peer, although only an empty cluster uses it. Consequence: a
-/// migration's target did not start once its source was removed. Fix: only that cluster checks it.
+/// `site.follow` must name a peer only in an empty cluster.
 #[tokio::test(start_paused = true)]
 async fn a_new_primary_starts_without_the_site_that_it_followed() {
     let (net, disks) = setup();
@@ -131,8 +126,6 @@ async fn a_new_primary_starts_without_the_site_that_it_followed() {
     stop([b]).await;
 }
 
-/// Cause: a new standby recorded its configured source, even a fenced one. Consequence: it stayed
-/// empty for ever. Fix: it follows the primary that the fenced site names.
 #[tokio::test(start_paused = true)]
 async fn a_new_standby_of_a_fenced_site_follows_the_primary() {
     let (net, disks) = setup();

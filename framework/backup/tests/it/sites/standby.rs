@@ -113,8 +113,8 @@ async fn a_standby_follows_backups_and_takes_its_own_once_promoted() {
     stop([a, b, restored]).await;
 }
 
-/// Cause: an emptied location reuses the numbers of its manifests. Consequence: a standby continued
-/// at its old number, and silently lacked the events before it. Fix: each chain has a random id.
+/// An emptied location reuses its manifest numbers, so a standby recognizes a chain by its random
+/// ID.
 #[tokio::test(start_paused = true)]
 async fn a_standby_starts_over_if_its_backups_were_emptied() {
     let (net, disks) = setup();

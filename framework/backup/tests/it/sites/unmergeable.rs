@@ -115,9 +115,6 @@ async fn has_stored(node: &Node, key: &str, count: u64) {
     eventually(async || node.journal().head(&entity).await.unwrap().last_seq == Seq(count)).await;
 }
 
-/// Cause: an event on which `apply` panicked failed its whole page, which was then read again for
-/// ever. Consequence: no other multi-site entity was replicated. Fix: the event is stored, which
-/// quarantines its entity.
 #[tokio::test(start_paused = true)]
 async fn a_panic_in_apply_quarantines_one_entity_and_keeps_its_events() {
     type Broken = List<Old, true>;
@@ -165,8 +162,7 @@ async fn a_panic_in_apply_quarantines_one_entity_and_keeps_its_events() {
     stop([a, b]).await;
 }
 
-/// Cause: any error of one entity failed its whole page. Consequence: no other multi-site entity
-/// was replicated. Fix: only that entity's events are read again.
+/// An error in one entity must not stop the replication of the others on its page.
 #[tokio::test(start_paused = true)]
 async fn entities_that_cannot_take_an_event_wait_alone() {
     let (net, disks) = setup();

@@ -199,8 +199,7 @@ async fn again(rig: &Rig<'_, Database>) -> (Batch<Added>, Worker) {
     (batch, worker)
 }
 
-/// Cause: statements were prepared once per connection, but a pooler changes the session between
-/// transactions. Consequence: every second batch failed. Fix: they are prepared for each batch.
+/// Batches succeed even if a pooler changes the session between transactions.
 #[tokio::test]
 #[ignore = "needs PgBouncer; .ci/servers installs it"]
 async fn no_batch_fails_behind_transaction_pooling() {
@@ -220,8 +219,7 @@ async fn no_batch_fails_behind_transaction_pooling() {
     }
 }
 
-/// Cause: the warning of a cancelled wait was ignored. Consequence: a batch that a failover could
-/// undo counted as applied. Fix: the connection closes, and the batch fails.
+/// A batch that a failover could undo must not count as applied.
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn a_batch_whose_wait_for_the_standby_is_cancelled_fails() {

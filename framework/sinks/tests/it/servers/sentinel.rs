@@ -169,8 +169,7 @@ async fn erase_while_a_link_is_broken(other: Other) {
     rig.finish().await;
 }
 
-/// Cause: an erasure waited for one of the replicas that the primary listed. Consequence: Sentinel
-/// promoted a replica with the entry. Fix: it waits for all that Sentinel does not list as down.
+/// An erasure waits for every replica that Sentinel does not list as down.
 #[tokio::test]
 #[ignore = "needs Valkey; .ci/servers installs it"]
 async fn erasure_survives_the_promotion_of_the_only_replica() {

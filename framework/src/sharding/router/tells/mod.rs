@@ -452,8 +452,7 @@ mod tests {
     use super::*;
     use crate::net::mock_transport::ME;
 
-    /// Cause: fire-and-forget commands to other nodes were unbounded. Consequence: a loop that sent
-    /// them exhausted memory while a shard had no leader. Fix: they are counted and limited.
+    /// A loop that sends commands to a leaderless shard must not exhaust memory.
     #[tokio::test]
     async fn fire_and_forget_commands_are_bounded() {
         let router = Router::for_test(Arc::new(NoPeers(ME)));

@@ -196,9 +196,7 @@ impl Nodes {
     }
 }
 
-/// Cause: a group's new voters received its log, but not the snapshots that cover deleted events.
-/// Consequence: once the old voters had left, an entity's state was lost. Fix: a member cannot vote
-/// until it has them.
+/// A member cannot vote until it has the snapshots that cover deleted events.
 #[tokio::test(start_paused = true)]
 async fn new_voter_fetches_missing_snapshots() {
     let nodes = nodes().await;
@@ -207,8 +205,6 @@ async fn new_voter_fetches_missing_snapshots() {
     assert_eq!(nodes.has(2).await, Some(5));
 }
 
-/// Cause: a snapshot that arrived after a recovery's timeout was discarded. Consequence: a large
-/// snapshot never reached a node that needed it. Fix: it is saved, and the next attempt finds it.
 #[tokio::test(start_paused = true)]
 async fn late_snapshot_is_saved_for_next_attempt() {
     let nodes = nodes().await;
@@ -234,9 +230,7 @@ async fn member_without_snapshots_cannot_become_voter() {
     nodes.prepare().await.map(drop).unwrap();
 }
 
-/// Cause: a new voter's backfill continued after it was removed from the group, when it had no
-/// voters to ask. Consequence: it counted as complete, and became a voter without its snapshots
-/// when the change was retried. Fix: a fetch without voters has an unknown result.
+/// A fetch with no voters to ask has an unknown result, so it must not complete a backfill.
 #[tokio::test(start_paused = true)]
 async fn removed_member_repeats_backfill() {
     let nodes = nodes_of(1, LONG).await;
@@ -269,9 +263,8 @@ async fn deletion_waits_for_proposed_voter() {
     assert_eq!(nodes.share(8).await, None, "the second node votes, so both are needed");
 }
 
-/// Cause: during a membership change, a majority of the old and new voters combined was sufficient.
-/// Consequence: only a minority of the new voters might have a snapshot whose events were deleted.
-/// Fix: all of them must have it.
+/// During a membership change, a majority of the old and new voters combined is not enough to
+/// delete events.
 #[tokio::test(start_paused = true)]
 async fn all_voters_need_snapshot_during_membership_change() {
     let nodes = nodes().await;
@@ -281,9 +274,8 @@ async fn all_voters_need_snapshot_during_membership_change() {
     assert_eq!(nodes.share(7).await, None, "the third voter is unreachable");
 }
 
-/// Cause: a backfill ran in the frame processor, which handles only a few frames at once, while the
-/// responses that it waited for were frames too. Consequence: with that many shards at once, no
-/// backfill ever finished. Fix: backfills run in their own tasks.
+/// Backfills must not occupy the frame processor, which handles only a few frames at once,
+/// including their responses.
 #[tokio::test(start_paused = true)]
 async fn many_shards_backfill_concurrently() {
     let nodes = nodes_of(4 * MAX_CONCURRENCY as u16, Duration::ZERO).await;
@@ -295,10 +287,8 @@ async fn many_shards_backfill_concurrently() {
     }
 }
 
-/// Cause: each attempt to change a group sent a new request, which restarted the scan of all
-/// deletions, and ignored responses after six seconds. Consequence: a shard with very many entities
-/// with deleted events never got a new voter. Fix: an attempt repeats the previous request, and the
-/// response counts whenever it arrives.
+/// Each attempt to change a group repeats the previous request, and the response counts whenever it
+/// arrives.
 #[tokio::test(start_paused = true)]
 async fn backfill_may_outlast_one_attempt() {
     let nodes = nodes_of(1, LONG).await;

@@ -68,8 +68,8 @@ async fn drill(function: &str) -> bool {
     false
 }
 
-/// Cause: the warning of a cancelled wait was ignored. Consequence: a promotion lost acknowledged
-/// writes. Fix: the outcome is unknown, and no read shows the write before it is replicated.
+/// A write whose wait for the standby is cancelled has an unknown outcome, and no read shows it
+/// before it is replicated.
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn an_interrupted_wait_is_neither_acknowledged_nor_read() {
@@ -86,8 +86,7 @@ async fn the_drill_catches_an_acknowledged_cancelled_wait() {
     assert!(is_lost);
 }
 
-/// Cause: the time limit for a host covered only the TCP handshake, which the kernel completes for
-/// a hung server. Consequence: the second host was never tried. Fix: hosts are tried concurrently.
+/// The second host is tried even if the first one completes the TCP handshake and then hangs.
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn a_promotion_behind_a_hung_host_keeps_the_lineage() {
