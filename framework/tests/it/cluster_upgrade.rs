@@ -117,9 +117,8 @@ async fn member_that_last_ran_an_older_release_blocks_nothing_and_can_return() {
 mod slow {
     use super::*;
 
-    /// Cause: a command unknown to a node counted as rejected by its receiver. Consequence: a newer
-    /// release's delivery was dead-lettered if the upgrade took longer than about two minutes. Fix:
-    /// the delivery waits for as long as the members run different releases.
+    /// A delivery that its receiver does not know waits for as long as the members run different
+    /// releases.
     #[tokio::test(start_paused = true)]
     #[ignore = "slow; .ci/full runs it"]
     async fn delivery_waits_for_release_that_knows_it() {
