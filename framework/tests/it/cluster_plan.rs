@@ -649,10 +649,7 @@ fn member_receiving_replica_is_not_removed() {
     assert!(removed(&model));
 }
 
-/// Cause: a leader that had to leave its group transferred leadership to a drained node, the only
-/// remaining voter, which transferred it back. Consequence: leadership bounced between them, and
-/// the other nodes never became voters. Fix: the leader waits for those nodes, unless all remaining
-/// nodes are drained.
+/// A leader that must leave its group waits for new voters instead of handing over to a drained node.
 #[test]
 fn leadership_does_not_bounce_between_leaving_and_drained_nodes() {
     use Action::{Down, Drain, Join, Replace, Steps};
