@@ -27,16 +27,13 @@ const TAKEN: &[&str] = &[
     "clone",
     "delete",
     "erase",
-    "follow_ups",
     "history",
     "history_with_metadata",
     "id",
     "ignores_request_ids",
     "local_history",
     "owner",
-    "patience",
     "pending_work",
-    "release",
     "retry_timeout",
     "state_as_of",
     "tell",
@@ -320,6 +317,8 @@ fn pascal_case(method: &Ident) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::{collections::BTreeSet, fs, path::Path};
+
     use super::*;
 
     #[test]
@@ -329,25 +328,37 @@ mod tests {
         assert_eq!(methods.each_ref().map(pascal_case), ["AddItem", "Move", "V2fa"]);
     }
 
-    /// A new method of a reference would also take over the calls of existing programs.
+    /// Adds the public methods that every entity's reference has in the sources under `path`.
+    fn collect_methods(path: &Path, methods: &mut BTreeSet<String>) {
+        if path.is_dir() {
+            for entry in fs::read_dir(path).expect("a readable directory") {
+                collect_methods(&entry.expect("a readable entry").path(), methods);
+            }
+        } else if path.extension().is_some_and(|it| it == "rs") {
+            let source = fs::read_to_string(path).expect("a readable source file");
+            // rustfmt starts and ends each block in the first column.
+            for block in source.split("\nimpl<").skip(1) {
+                let lines = block.lines().take_while(|line| !line.starts_with('}'));
+                let header = block.lines().next().unwrap_or_default();
+                let references = ["> EntityRef<E>", "> ClientRef<E>", "> SimEntity<E>"];
+                if references.iter().any(|it| header.contains(it)) {
+                    let public = lines.filter(|line| line.starts_with("    pub "));
+                    let names =
+                        public.filter_map(|it| it.split_once("fn ")?.1.split(['(', '<']).next());
+                    methods.extend(names.map(Into::into));
+                }
+            }
+        }
+    }
+
+    /// `TAKEN` lists every method of a reference, because each would take over a command's calls.
     #[test]
     fn every_method_of_a_reference_is_taken() {
-        let listings = concat!(env!("CARGO_MANIFEST_DIR"), "/../../.ci/compat/released");
-        let mut methods = vec!["clone".to_owned()];
-        for (file, subject) in [
-            ("duractor", "duractor::EntityRef"),
-            ("duractor", "duractor::ClientRef"),
-            ("duractor_testkit", "duractor_testkit::sim::SimEntity"),
-        ] {
-            let listing = std::fs::read_to_string(format!("{listings}/{file}.txt")).expect(file);
-            let facts = listing.lines().skip_while(|line| *line != subject).skip(1);
-            let facts = facts.take_while(|line| line.starts_with(' '));
-            let of_workflows = ["progress", "result", "try_result"];
-            let names = facts.filter_map(|line| line.split_once("fn ")?.1.split(['(', '<']).next());
-            methods.extend(names.filter(|it| !of_workflows.contains(it)).map(Into::into));
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+        let mut methods = BTreeSet::from(["clone".to_owned()]);
+        for sources in ["framework/src", "testkit/src"] {
+            collect_methods(&root.join(sources), &mut methods);
         }
-        methods.sort();
-        methods.dedup();
-        assert_eq!(methods, TAKEN);
+        assert_eq!(Vec::from_iter(methods), TAKEN);
     }
 }
