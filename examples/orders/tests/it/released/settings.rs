@@ -1,4 +1,4 @@
-//! Tests that the settings which each release documented still start a node on empty storage.
+//! Tests that the settings which the last release documented still start a node on empty storage.
 //!
 //! Variables replace the values that name a machine or a path, and supply certificates.
 
