@@ -116,7 +116,7 @@ def main(release):
     manifest = with_paths(blocks("toml", readme)[0], crates)
     write_package(root / "readme", "readme", manifest, "main.rs", "\n".join(blocks("rust", readme)))
     template = root / "examples/template/Cargo.toml"
-    template.write_text(with_paths(template.read_text(), crates).split("\n[profile.")[0])
+    template.write_text(with_paths(template.read_text(), crates).split("\n[profile.")[0] + "\n")
 
     # The same versions and profiles let Cargo reuse dependencies that it has already compiled.
     shared = "".join(Path("Cargo.toml").read_text().partition("[workspace.dependencies]")[1:])
