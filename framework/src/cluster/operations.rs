@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use duractor_journal::{Member, NodeId, ShardId, Transport, wait::Boxed};
+use duractor_journal::{Member, NodeId, ShardId, wait::Boxed};
 use tokio::time::Instant;
 
 use super::{

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use duractor_journal::{Member, Transport, transport::ProtocolVersion};
+use duractor_journal::Member;
 use futures_util::{FutureExt, future::BoxFuture};
 
 use super::{

@@ -16,7 +16,7 @@ use super::{
     json,
     nesting::{MAX_DEPTH, MAX_STORED_DEPTH, read_depth},
     reader,
-    shape::verify::{Inspect, Mismatch, TracedType, is_deeper_than, verify},
+    shape::verify::{Inspect, Mismatch, TracedType, verify},
     variants,
 };
 

@@ -152,8 +152,6 @@ impl Resolved {
     }
 
     fn check_variables(&mut self, sources: &Sources) {
-        let seeds = self.values.get("discovery.seeds").and_then(Value::as_array);
-        let is_alone = seeds.is_none_or(Vec::is_empty) && self.text("discovery.dns").is_empty();
         for unknown in variables::unknown(&sources.variables) {
             if unknown.key == self.text(KEY_ENV) {
                 // It holds the encryption keys.

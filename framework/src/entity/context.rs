@@ -147,8 +147,8 @@ impl Context {
     pub(crate) fn with_noted_numbers(self) -> Self {
         let mut all = self.request_id.iter().flat_map(|request| noted(&self.entity, request));
         let same = all.rfind(|it| (it.revision, it.now) == (self.revision, self.now));
-        let Some(Self { numbers, level, .. }) = same else { return self };
-        Self { numbers, level, ..self }
+        let Some(Self { numbers, .. }) = same else { return self };
+        Self { numbers, ..self }
     }
 }
 

@@ -15,20 +15,16 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use openraft::{
-    RaftState,
-    errors::Fatal,
-    raft::{VoteRequest, VoteResponse},
-};
+use openraft::{RaftState, errors::Fatal, raft::VoteRequest};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     recovery::{Survey, TERM_GAP},
     replica::Replica,
-    types::{Group, RaftLogId, RaftMembership, RaftVote, members, to_log_id},
+    types::{Group, RaftLogId, RaftVote, members, to_log_id},
     wire::{Call, Handled, LogEnd, Response},
 };
-use crate::transport::{Member, ProtocolVersion};
+use crate::transport::Member;
 
 /// Maximum backoff between rounds of queries.
 const MAX_BACKOFF: Duration = Duration::from_secs(1);

@@ -61,7 +61,7 @@ impl Ran {
 
 /// Prepares the binary with only the token in its environment. `KEY` stands for [`KEY`].
 pub(crate) fn command(dir: &Path, arguments: &str) -> Process {
-    // `.ci/compat/rolling-upgrade` sets this to the CLI of an earlier release.
+    // `.ci/compat` sets this to the CLI of an earlier release.
     let released = std::env::var_os("RELEASED_CLI");
     let mut process = Process::new(released.unwrap_or(env!("CARGO_BIN_EXE_duractor").into()));
     process.args(arguments.split_whitespace().map(|word| word.replace("KEY", KEY)));

@@ -249,8 +249,7 @@ impl Decider {
             Operation::Drain { node, mode } => return self.drain(node, mode, reason).await,
             Operation::Replication { factor } => return self.replicate(factor, reason).await,
             Operation::Split { shard, depth } => {
-                return split::start((&self.shared, &mut self.records), (shard, depth), reason)
-                    .await;
+                return split::start(&mut self.records, (shard, depth), reason).await;
             }
             Operation::Resume { node } => {
                 let member = self.member(node)?;

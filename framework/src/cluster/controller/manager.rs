@@ -2,7 +2,6 @@
 //! requests, and makes decisions while this node leads shard 0.
 
 use std::{
-    cell::LazyCell,
     collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,

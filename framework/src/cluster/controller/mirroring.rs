@@ -7,7 +7,7 @@
 
 use std::{io, mem::take, path::Path, sync::Arc, time::Duration};
 
-use duractor_journal::{Journal, Member, ReplayRange, Seq, ShardId, Term, Transport, disk::Disk};
+use duractor_journal::{Journal, Member, ReplayRange, Seq, ShardId, Term, disk::Disk};
 use futures_util::TryStreamExt;
 use tokio::time::timeout;
 

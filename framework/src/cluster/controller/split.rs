@@ -37,7 +37,7 @@ pub(crate) fn size_of(
 
 /// Starts a split on the cluster leader, unless the shard is already deeper than `depth`.
 pub(super) async fn start(
-    (shared, records): (&ClusterContext, &mut StateStore),
+    records: &mut StateStore,
     (shard, depth): (ShardId, u32),
     reason: String,
 ) -> Result<(), ClusterError> {

@@ -5,10 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use duractor_journal::{Member, ShardId, Term};
 use serde::{Deserialize, Serialize};
 
-use super::{
-    properties::MemberReport,
-    state::{ClusterState, MemberState},
-};
+use super::{properties::MemberReport, state::ClusterState};
 use crate::cluster::model::load::ShardLoad;
 
 /// The maximum number of entries by which a replica may lag and still count as caught up.

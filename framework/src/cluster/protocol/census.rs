@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use duractor_journal::{Member, NodeId, Transport, transport::ProtocolVersion};
+use duractor_journal::{Member, NodeId, Transport};
 use futures_util::future::join_all;
 
 use super::{

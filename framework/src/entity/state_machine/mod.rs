@@ -44,7 +44,7 @@ use self::{
     timers::Timers,
     transact::TentativeCommand,
     waiting::Wait,
-    window::{CompletedRequest, DedupWindow, Remembered, binding},
+    window::{CompletedRequest, DedupWindow, Remembered},
 };
 use crate::{
     codec::{CodecError, command::is_unpreserved_reply},

@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use duractor_journal::transport::{Priority, ProtocolVersion};
+use duractor_journal::transport::Priority;
 use tokio::time::MissedTickBehavior;
 
 use super::{

@@ -2,7 +2,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use duractor_journal::transport::ProtocolVersion;
 use tokio::time::{Instant, timeout};
 
 use super::{

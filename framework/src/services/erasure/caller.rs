@@ -3,10 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use duractor_journal::{EntityId, ShardId, erasure::Erasure};
-use futures_util::{
-    FutureExt,
-    future::{BoxFuture, join_all},
-};
+use futures_util::future::{BoxFuture, join_all};
 
 use super::{
     model::{EraseError, ErasureStatus},

@@ -9,7 +9,7 @@ use tokio::{
 };
 
 use super::{
-    ErasureService, elsewhere, references,
+    elsewhere, references,
     register::{self, HAS_NOTICE, NO_TRANSACTIONS, Register},
     service::{COMMIT_TIMEOUT, Digests, Erasures},
     wire::{AskErasure, Request, Response, Swept},

@@ -5,7 +5,6 @@ use std::{sync::Arc, time::Duration};
 use duractor_journal::{EntityId, Seq, ShardId, Tenant, Timestamp, id::check_kind};
 use duractor_snapshot::Snapshot;
 use futures_util::future::BoxFuture;
-use tokio::time::timeout;
 
 use super::{
     delete,
@@ -325,11 +324,6 @@ impl Inspector {
     }
 
     async fn ask(&self, shard: ShardId, query: Query) -> Result<Reply, AskError> {
-        if let Query::Entity { entity }
-        | Query::State { entity }
-        | Query::Events { entity, .. }
-        | Query::Retry { entity, .. } = &query
-        {}
         self.send(shard, &InspectShard { query: Json(query) }).await
     }
 

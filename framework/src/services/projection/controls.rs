@@ -5,7 +5,6 @@ use std::{sync::Arc, time::Duration};
 
 use duractor_journal::EntityId;
 
-use super::ProjectionService;
 use crate::{
     Command, Event,
     entity::{

@@ -9,7 +9,7 @@ use duractor_journal::{EntityId, Position, ShardId, Timestamp};
 use super::{
     cursor::{Names, own_node},
     handled::Handled,
-    parked::{Claim, Digest, Entry, List, Queue, Record, Step, fingerprint},
+    parked::{Claim, Digest, Entry, List, Record, Step, fingerprint},
     session::{FENCED, Session, ask_queue, queue_of},
 };
 use crate::{

@@ -6,7 +6,6 @@ use duractor_journal::{EntityId, EventRecord, NodeId, Position, Seq, ShardId};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    ProjectionService,
     controls::{Order, control},
     cursor::{Names, own_node},
     delivery::{KEY_PLACEHOLDER, read_parked},

@@ -9,7 +9,6 @@ use duractor_journal::{EntityId, ShardId};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ProjectionService,
     controls::{COMMAND_TIMEOUT, control},
     files,
 };

@@ -10,7 +10,6 @@ use duractor_journal::{EntityId, InvalidId, Position, ShardId, ShardMap};
 use tokio::{sync::Mutex, time::Instant};
 
 use super::{
-    ProjectionService,
     api::Resume,
     controls::COMMAND_TIMEOUT,
     cursor::{Names, own_node},

@@ -10,7 +10,6 @@ use futures_util::future::try_join_all;
 use tokio::time::sleep;
 
 use super::{
-    ProjectionService,
     controls::{Order, control},
     monitor::gather,
     owner,

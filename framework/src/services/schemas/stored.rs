@@ -12,7 +12,7 @@ use crate::{
         controller::mirror::SystemStreams,
         data_dir::mirror_file::MirrorFile,
         model::{
-            event::{ClusterEvent, LaterEvent, STATE_KIND},
+            event::{ClusterEvent, STATE_KIND},
             mirror::streams,
         },
     },
@@ -59,7 +59,7 @@ static BUILT_IN: LazyLock<Catalog> = LazyLock::new(|| {
     ];
     let streams = [
         (ANY_KIND, Reserved::layouts()),
-        (STATE_KIND, ClusterEvent::layouts().into_iter().chain(LaterEvent::layouts()).collect()),
+        (STATE_KIND, ClusterEvent::layouts()),
         (store::KIND, store::Recorded::layouts()),
     ];
     let kinds = kinds.iter().flat_map(|of| of(&EntitySettings::default()));

@@ -13,7 +13,7 @@ use futures_util::TryStreamExt;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{
-    Replayed, WatchService,
+    Replayed,
     wire::{Body, Phase, Read, Reply, Request, Start},
 };
 use crate::{

@@ -39,7 +39,7 @@ use std::{
 
 use bytes::Bytes;
 use duractor_journal::{
-    Ack, CommitStatus, EntityId, Env, Member, RequestId, Seq, ShardId, SharedShardMap, Transport,
+    CommitStatus, EntityId, Env, Member, RequestId, Seq, ShardId, SharedShardMap, Transport,
     buggify::buggify,
     id::MAX_SHARDS,
     transport::{Channel, Event, Priority, Receiver, SendError},
@@ -69,8 +69,7 @@ pub(crate) use self::{
 use crate::{
     codec::command::Command,
     entity::{
-        envelope::RemoteReply, erased_effect::Options, error::AskError, metadata::Metadata,
-        system_state::Origin,
+        envelope::RemoteReply, erased_effect::Options, error::AskError, system_state::Origin,
     },
     net::{framing::Rejection, link::is_client, pending_requests::PendingRequests},
     support::{locks::lock, task::deadline},

@@ -14,7 +14,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use duractor_journal::{Member, transport::ProtocolVersion};
+use duractor_journal::Member;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 

@@ -394,11 +394,6 @@ impl FileSet {
         Ok((head, sources))
     }
 
-    /// Returns an entity's head.
-    pub(crate) fn head(&self, entity: &EntityId, access: ReadMode) -> Result<Head, ReadMiss> {
-        self.find(entity, Seq::ZERO, access).map(|(head, _)| head)
-    }
-
     /// Returns an entity's highest sequence number, from the newest file that has its events. With
     /// `deletions`, also returns its deletion point, which may require reading much older files.
     pub(crate) fn known(

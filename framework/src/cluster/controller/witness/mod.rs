@@ -25,7 +25,7 @@ mod takeover;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use duractor_journal::{GroupStatus, Member, ShardId, Transport, transport::ProtocolVersion};
+use duractor_journal::{GroupStatus, Member, ShardId, Transport};
 use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep, timeout};
 

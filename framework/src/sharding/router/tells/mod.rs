@@ -20,7 +20,7 @@ use std::{
 
 use bytes::Bytes;
 use dashmap::DashMap;
-use duractor_journal::{CommitStatus, EntityId, Member, ShardId, transport::ProtocolVersion};
+use duractor_journal::{CommitStatus, EntityId, Member, ShardId};
 use futures_util::{FutureExt, future::BoxFuture};
 use tokio::{
     sync::Notify,
