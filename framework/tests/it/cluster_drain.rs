@@ -172,8 +172,8 @@ async fn decommissioned_node_loses_replicas_and_regains_them_on_resume() {
     };
     let after = place.world.groups();
     let moved = voters(&before).iter().zip(voters(&after)).filter(|(b, a)| **b != *a).count();
-    let replicas = |m: &&duractor::cluster::forecast::Move| {
-        matches!(m.change, duractor::cluster::forecast::Change::Replicas { .. })
+    let replicas = |m: &&duractor::cluster::dry_run::Move| {
+        matches!(m.change, duractor::cluster::dry_run::Change::Replicas { .. })
     };
     assert_eq!(moved, dry.moves.iter().filter(replicas).count());
     clusters[0].resume(node, "not sold").await.unwrap();

@@ -1,6 +1,6 @@
 //! Tests of reachability and health: partial partitions and unhealthy nodes.
 
-use duractor::cluster::sight::MemberHealth;
+use duractor::cluster::reachability::MemberHealth;
 
 use crate::{
     cluster_world::{Place, start_all, stop_all},

@@ -3,12 +3,12 @@
 
 use duractor::cluster::{
     Phase,
-    checks::{check_drain, drain_status},
+    dry_run::forecast,
     event::LEVEL,
-    forecast::forecast,
     placement::place,
     plan::{GroupReport, Step, View, check_removal, plan},
     properties::{MemberReport, Properties},
+    safety_checks::{check_drain, drain_status},
 };
 use proptest::prelude::*;
 

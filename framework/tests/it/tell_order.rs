@@ -1,7 +1,5 @@
 //! Tests that one sender's commands keep their order, wherever their entity runs.
 
-use duractor_journal::transport::{Receiver, SendError};
-
 use crate::common::*;
 
 #[derive(Event)]

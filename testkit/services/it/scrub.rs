@@ -2,11 +2,9 @@
 
 use std::path::PathBuf;
 
-use bytes::Bytes;
 use duractor_journal::{
     AppendBatch, EntityId, Journal, LogConfig, LogJournal, Member, NewEvent, ReplayRange,
-    Replication, Role, ScrubStatus, Timestamp, Timing, Transport,
-    transport::{Channel, NoPeers, Priority, Receiver, SendError},
+    Replication, Role, ScrubStatus, Timestamp, Timing, transport::NoPeers,
 };
 use duractor_testkit::{
     SimEnv,

@@ -8,13 +8,9 @@ use std::{
 use duractor::{
     CommandError, Metadata, RequestId, TransactionError,
     activity::{ActivityError, ActivitySettings, Attempt, Resumed, with_state},
-    export::{Import, Selection},
     inspect::CallChange,
 };
-use futures_util::{
-    TryStreamExt,
-    future::{join, join_all},
-};
+use futures_util::future::{join, join_all};
 use tokio::time::sleep;
 
 use crate::common::*;

@@ -5,16 +5,15 @@ use std::{
     fs,
     io::{ErrorKind, Write},
     path::{Path, PathBuf},
-    sync::Arc,
 };
 
 use duractor::{
     Node, Seq,
-    cluster::{Cluster, ClusterComponents, ClusterError, Member, connect::Connect, state::Phase},
+    cluster::{Cluster, ClusterComponents, state::Phase},
     config::witness::{WitnessFuture, WitnessStore},
 };
-use duractor_journal::transport::Transport;
-use futures_util::future::{self, BoxFuture, join_all};
+
+use futures_util::future::{self, join_all};
 use tempfile::TempDir;
 
 use super::{

@@ -1,10 +1,9 @@
 //! Tests that released directories can be split, and that split directories keep opening.
 
-use std::{fs, path::Path, time::Duration};
+use std::{fs, path::Path};
 
 use duractor::{Node, ShardId, cluster::Cluster};
 use futures_util::future::join_all;
-use tokio::time::{sleep, timeout};
 
 use super::{
     app::{App, Mode, TIMEOUT},

@@ -1,6 +1,6 @@
 //! Stored histories, and the idempotency keys of runs that a restore has set back.
 
-use duractor::testing::{from_hex, is_reserved, records};
+use duractor::testing::from_hex;
 
 use super::{
     steps::{ask, builder, output},
