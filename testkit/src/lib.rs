@@ -15,46 +15,21 @@
 //! | Feature | Effect |
 //! |---|---|
 //! | `entropy` (default) | `HashMap` order, `rand` and `uuid` follow a simulated test's seed |
-//! | `tools` (default) | the `sim`, `crash` and `bench` binaries |
-//! | `backup` (part of `tools`) | `World::back_up` and `World::restore` |
-//! | `no-scenarios` | leaves out Duractor's own simulation scenarios, unless `tools` is enabled |
-//!
-//! Tests of an application build fastest with `default-features = false` and
-//! `features = ["entropy", "no-scenarios"]`.
+//! | `backup` (default) | `World::back_up` and `World::restore` |
 
 pub mod convergence;
 pub mod entity;
-#[cfg(feature = "fuzzing")]
-pub mod fuzz;
 pub mod linear;
-#[cfg(doctest)]
-mod pages;
-#[doc(hidden)]
-pub mod process;
+mod process;
 pub mod projection;
 pub mod recorded;
-#[cfg(any(feature = "tools", not(feature = "no-scenarios")))]
-mod scenarios;
 pub mod sim;
-#[cfg_attr(
-    all(feature = "no-scenarios", not(feature = "tools")),
-    allow(dead_code, unreachable_pub, reason = "parts of the simulator serve only the scenarios")
-)]
 mod simulator;
 pub mod stage;
 
 // The code that `sim_test` generates refers to this crate by name.
 extern crate self as duractor_testkit;
 
-#[cfg(feature = "tools")]
-#[doc(hidden)]
-pub use scenarios::{backup, backup::sites, everything, projections};
-#[cfg(any(feature = "tools", not(feature = "no-scenarios")))]
-#[doc(hidden)]
-pub use scenarios::{
-    bank, bootstrap, cluster as nodes, journal as cluster, planting::unplanted,
-    storage as consistency,
-};
 pub use simulator::{disk, env, network, rng};
 
 pub use duractor::sometimes;
@@ -65,3 +40,17 @@ pub use simulator::{
     env::{SimEnv, run_sim},
     rng::Rng,
 };
+
+/// Internals for Duractor's own scenarios and tools. They can change in any release.
+#[doc(hidden)]
+pub mod __private {
+    pub use crate::{
+        __named_enum as named_enum,
+        sim::run::{Scenario, run_one},
+        simulator::{client, machines, recorder, replaying, report, watchdog},
+    };
+
+    pub mod process {
+        pub use crate::process::*;
+    }
+}

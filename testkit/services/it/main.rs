@@ -1,9 +1,7 @@
 //! Tests of Duractor's services and cluster behavior on simulated nodes. They use the test kit as an
-//! application does, without the scenarios and the tools.
+//! application does.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
-
-extern crate lean_testkit as duractor_testkit;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -10,8 +10,7 @@ use duractor::{
     Command,
     activity::{ActivityError, Attempt},
 };
-
-use crate::simulator::lock::Lock;
+use parking_lot::Mutex;
 
 /// A fault to inject into an attempt of an [activity](duractor::activity). See
 /// [`EntityTestKit::fail_next_attempts`](super::EntityTestKit::fail_next_attempts).
@@ -29,7 +28,7 @@ pub enum AttemptFault {
 
 /// The faults of the next attempts, by activity. Clones share them.
 #[derive(Clone, Default)]
-pub(super) struct AttemptFaults(Arc<Lock<BTreeMap<&'static str, VecDeque<AttemptFault>>>>);
+pub(super) struct AttemptFaults(Arc<Mutex<BTreeMap<&'static str, VecDeque<AttemptFault>>>>);
 
 impl AttemptFaults {
     pub(super) fn register<A: Command>(&self) {

@@ -13,6 +13,7 @@ use duractor::{
 };
 use duractor_journal::EventRecord;
 use futures_util::FutureExt;
+use parking_lot::Mutex;
 use tokio::{sync::oneshot, task::JoinHandle, time::sleep};
 
 use super::{
@@ -21,7 +22,7 @@ use super::{
     result::{CommandResult, StepResult},
     stores::{Access, StoreHandle, Stores},
 };
-use crate::simulator::{env::SimEnv, lock::Lock};
+use crate::simulator::env::SimEnv;
 
 /// Minimum duration of a step. The paused clock advances only when all tasks are idle, so after any
 /// sleep, however short, all ready work has finished.
@@ -36,7 +37,7 @@ pub(crate) fn registers<E: EventSourced>(entity: Arc<E>) -> Register {
 }
 
 /// Failures of the reply check, collected from detached tasks.
-type Failures = Arc<Lock<Vec<String>>>;
+type Failures = Arc<Mutex<Vec<String>>>;
 
 pub(super) struct Harness<E: EventSourced> {
     pub(super) observer: Observer<E>,

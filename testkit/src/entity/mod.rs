@@ -359,8 +359,3 @@ pub(crate) use checks::HASH_ORDER_HINT;
 pub use kit::EntityTestKit;
 pub use result::{CommandResult, StepResult};
 pub use stores::Fail;
-
-// Former names.
-#[doc(hidden)]
-#[allow(deprecated, reason = "re-exports the aliases")]
-pub use result::{Happened, Ran};

@@ -22,10 +22,6 @@ pub struct StepResult<E: EventSourced> {
     pub(super) active: bool,
 }
 
-/// The former name of [`StepResult`].
-#[deprecated(note = "renamed to `StepResult`")]
-pub type Happened<E> = StepResult<E>;
-
 impl<E: EventSourced> StepResult<E> {
     /// Returns the events written, decoded from the journal.
     #[must_use]
@@ -163,10 +159,6 @@ pub struct CommandResult<E: EventSourced, C: Command> {
     pub(super) reply_rx: RefCell<oneshot::Receiver<Result<C::Reply, AskError>>>,
     pub(super) reply: OnceCell<Result<C::Reply, AskError>>,
 }
-
-/// The former name of [`CommandResult`].
-#[deprecated(note = "renamed to `CommandResult`")]
-pub type Ran<E, C> = CommandResult<E, C>;
 
 impl<E: EventSourced, C: Command> Deref for CommandResult<E, C> {
     type Target = StepResult<E>;

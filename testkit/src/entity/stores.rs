@@ -8,7 +8,7 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     path::Path,
-    sync::{Arc, MutexGuard},
+    sync::Arc,
 };
 
 use duractor::{EntityId, Journal, Seq, SnapshotStore};
@@ -24,8 +24,7 @@ use futures_util::{
     future::{BoxFuture, ready},
     stream,
 };
-
-use crate::simulator::lock::Lock;
+use parking_lot::{Mutex, MutexGuard};
 
 /// A failure to inject into the next writes or reads. See
 /// [`EntityTestKit::fail_next`](super::EntityTestKit::fail_next).
@@ -72,9 +71,9 @@ struct Faults {
 pub(super) struct Stores {
     pub(super) journal: Arc<MemoryJournal>,
     pub(super) snapshots: Arc<MemorySnapshots>,
-    faults: Lock<Faults>,
+    faults: Mutex<Faults>,
     /// Every committed record, including those deleted since.
-    written: Lock<BTreeMap<(EntityId, Seq), EventRecord>>,
+    written: Mutex<BTreeMap<(EntityId, Seq), EventRecord>>,
 }
 
 impl Stores {
@@ -82,8 +81,8 @@ impl Stores {
         Arc::new(Self {
             journal: MemoryJournal::new(1, Limits::default()),
             snapshots: Arc::default(),
-            faults: Lock::default(),
-            written: Lock::default(),
+            faults: Mutex::default(),
+            written: Mutex::default(),
         })
     }
 

@@ -11,6 +11,7 @@ use std::{
 
 use duractor::link::dev::{DevCa, free_addresses};
 use duractor_journal::Member;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -20,7 +21,6 @@ use super::{
     proxy::Proxy,
     wire::{Group, NodeConfig, Request, Tls, Whole},
 };
-use crate::simulator::lock::Lock;
 
 /// Timeout for a status request, after which the node counts as unavailable.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -114,7 +114,7 @@ pub struct Cluster {
     setup: Setup,
     ca: Option<DevCa>,
     proxy: Option<Proxy>,
-    slots: Vec<Lock<NodeEntry>>,
+    slots: Vec<Mutex<NodeEntry>>,
 }
 
 impl Cluster {
@@ -131,7 +131,8 @@ impl Cluster {
         // Nodes need each other's addresses before they start listening.
         let addresses = free_addresses(setup.nodes as usize)?;
         let slots = (1..).zip(addresses);
-        let slots = slots.map(|(node, address)| Lock::new(NodeEntry::new(node, address))).collect();
+        let slots =
+            slots.map(|(node, address)| Mutex::new(NodeEntry::new(node, address))).collect();
         let cluster = Arc::new(Self { setup, ca, proxy, slots });
         for node in 1..=cluster.setup.nodes - cluster.setup.spare {
             cluster.restart(node).await?;

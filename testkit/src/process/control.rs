@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines},
@@ -12,7 +13,6 @@ use tokio::{
 };
 
 use super::wire::{Answer, Hello, Numbered, Request, line};
-use crate::simulator::lock::Lock;
 
 /// An error from a control request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -33,7 +33,7 @@ pub enum CallError {
 }
 
 /// Pending requests, or `None` once the node has exited.
-type Waiting = Arc<Lock<Option<Table>>>;
+type Waiting = Arc<Mutex<Option<Table>>>;
 
 #[derive(Default)]
 struct Table {
@@ -62,7 +62,7 @@ impl Control {
         let first = responses.next_line().await.ok().flatten().ok_or(CallError::Gone)?;
         let hello = serde_json::from_str(&first).map_err(|error| unexpected(&error))?;
         let (lines, mut queue) = mpsc::unbounded_channel::<Vec<u8>>();
-        let waiting: Waiting = Arc::new(Lock::new(Some(Table::default())));
+        let waiting: Waiting = Arc::new(Mutex::new(Some(Table::default())));
         let reading = tokio::spawn(read_responses(responses, waiting.clone()));
         tokio::spawn(async move {
             while let Some(line) = queue.recv().await {

@@ -1,6 +1,6 @@
-//! Clusters of real processes, used by `crash` and `bench` for more than one node.
+//! Clusters of real processes, for [`stage`](crate::stage) and for Duractor's own tools.
 //!
-//! A parent starts node processes, which run the same program with the hidden `node` subcommand.
+//! A parent starts node processes, which run the same program.
 //! Each has its own data directory, real links to the others, and a control connection over which
 //! the parent sends requests. A node exits when its parent does.
 //!
@@ -20,27 +20,21 @@
 //! | `whose` | identification of the node at the other end of a connection |
 //! | [`proxy`] | the network between the nodes, which can be partitioned |
 //! | [`child`] | one node process: start, kill, freeze and stop |
-//! | [`owner`] | in the node: writes that take effect once across leader changes |
-//! | [`node`] | in the node: opens the links and journal, and serves control requests |
+//! | [`serve`] | in the node: its side of the control connection |
 //! | [`whole`] | in the node: a complete node with cluster membership and entities |
 //! | [`cluster`] | in the parent: all nodes of a cluster |
-//! | [`client`] | in the parent: writes routed to the current leaders |
 
 pub mod child;
-pub mod client;
 pub mod cluster;
 pub mod control;
-pub mod node;
-pub mod owner;
 pub mod proxy;
+pub mod serve;
 pub mod whole;
 mod whose;
 pub mod wire;
 
 pub use child::Child;
-pub use client::Client;
 pub use cluster::{Cluster, Setup};
-pub use node::{Handler, Node};
 pub use proxy::{Cut, Proxy};
 pub use whole::{Application, WholeNode};
 

@@ -9,6 +9,7 @@
 
 use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{
@@ -21,7 +22,6 @@ use tokio::{
 };
 
 use super::whose;
-use crate::simulator::lock::Lock;
 
 /// Maximum bytes in flight in one direction of a connection, excluding kernel buffers.
 const CHUNK: usize = 64 << 10;
@@ -68,7 +68,7 @@ impl State {
 
 #[derive(Default)]
 struct ProxyContext {
-    state: Lock<State>,
+    state: Mutex<State>,
     changed: Notify,
 }
 

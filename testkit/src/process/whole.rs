@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use super::{
     Failure,
-    node::{Serve, begin, serve},
+    serve::{Serve, begin, serve},
     wire::{Group, Hello, NodeConfig, Request},
 };
 

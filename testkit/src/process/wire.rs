@@ -33,7 +33,7 @@ pub struct NodeConfig {
     pub fan_in: Option<usize>,
     /// Heartbeat interval and election timeouts in milliseconds. `None` selects the default.
     pub timing: Option<[u64; 3]>,
-    /// The bug to plant in the node's [handler](super::Handler), if any.
+    /// The bug to plant in the node's request handler, if any.
     pub plant: Option<String>,
     /// Settings of a complete node. If `None`, the node has only links and a journal.
     pub whole: Option<Whole>,

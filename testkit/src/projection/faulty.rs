@@ -7,9 +7,10 @@ use duractor::{
     BoxError, Chunk, Committed, Deletion, Event, EventSourced, Position, Projection, Resume,
     ShardId, Singleton,
 };
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
-use crate::simulator::{lock::Lock, rng::Rng};
+use crate::simulator::rng::Rng;
 
 /// Maximum number of worker crashes per run, so that the projection can finish.
 const CRASHES: u32 = 4;
@@ -37,11 +38,11 @@ pub(super) struct Faults {
     trace: Vec<String>,
 }
 
-pub(super) type SharedFaults = Arc<Lock<Faults>>;
+pub(super) type SharedFaults = Arc<Mutex<Faults>>;
 
 impl Faults {
     pub(super) fn new(rng: Option<Rng>) -> SharedFaults {
-        Arc::new(Lock::new(Self { rng, crashes: 0, trace: Vec::new() }))
+        Arc::new(Mutex::new(Self { rng, crashes: 0, trace: Vec::new() }))
     }
 
     /// Returns the last lines of the trace.

@@ -6,10 +6,10 @@ use duractor::{
     Batch, BoxError, Chunk, EventSourced, Projection, Resume, ShardId, Singleton, Sink, SinkError,
     Worker, encryption::KeyUsage,
 };
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use super::faulty::{LATE, SharedFaults, attempt};
-use crate::simulator::lock::Lock;
 
 /// The read model of a [sink under test](super::ProjectionTestKit::of_sink). It dereferences to
 /// the application's handle `M`.
@@ -38,12 +38,12 @@ pub(super) struct FaultySink<V, S> {
     sink: S,
     faults: SharedFaults,
     /// The batch that each shard's deposed worker has yet to write.
-    late: Lock<BTreeMap<ShardId, (Batch<V>, Worker)>>,
+    late: Mutex<BTreeMap<ShardId, (Batch<V>, Worker)>>,
 }
 
 impl<V, S> FaultySink<V, S> {
     pub(super) fn new(sink: S, faults: SharedFaults) -> Self {
-        Self { sink, faults, late: Lock::new(BTreeMap::new()) }
+        Self { sink, faults, late: Mutex::new(BTreeMap::new()) }
     }
 
     fn note(&self, what: &str, batch: &Batch<V>) {

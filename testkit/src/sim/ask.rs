@@ -63,13 +63,6 @@ impl<E: EventSourced> SimEntity<E> {
         self
     }
 
-    /// The former name of [`retry_timeout`](Self::retry_timeout).
-    #[deprecated(note = "renamed to `retry_timeout`")]
-    #[must_use]
-    pub fn patience(self, timeout: Duration) -> Self {
-        self.retry_timeout(timeout)
-    }
-
     /// Includes the entity in the final checks even if the test sends it no commands, for example
     /// because it only receives deliveries.
     pub fn watch(&self) {

@@ -5,12 +5,16 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use bytes::Bytes;
 use duractor::broker::{Bounds, Broker, BrokerError, BrokerFuture, Fetched, Message, Record};
 use duractor_journal::wait::until;
-use futures_util::{StreamExt, stream, stream::BoxStream};
+use futures_util::{
+    StreamExt,
+    stream::{self, BoxStream},
+};
+use parking_lot::Mutex;
 use tokio::{sync::Notify, time::sleep};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::world::World;
-use crate::simulator::{lock::Lock, rng::Rng};
+use crate::simulator::rng::Rng;
 
 /// The number of partitions of a topic that is used without being created.
 const PARTITIONS: u32 = 3;
@@ -52,7 +56,7 @@ impl World {
 pub struct SimBroker(Arc<Shared>);
 
 struct Shared {
-    state: Lock<State>,
+    state: Mutex<State>,
     changed: Notify,
 }
 
@@ -132,7 +136,7 @@ impl SimBroker {
         let (topics, max_bytes) = (BTreeMap::new(), 1 << 20);
         let state =
             State { rng, fault_rate, is_down: false, max_bytes, topics, resets: 0, fetched: 0 };
-        Self(Arc::new(Shared { state: Lock::new(state), changed: Notify::new() }))
+        Self(Arc::new(Shared { state: Mutex::new(state), changed: Notify::new() }))
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {

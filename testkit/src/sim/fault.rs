@@ -61,10 +61,6 @@ pub struct InjectedFault {
     pub what: String,
 }
 
-/// The former name of [`InjectedFault`].
-#[deprecated(note = "renamed to `InjectedFault`")]
-pub type Struck = InjectedFault;
-
 impl fmt::Display for InjectedFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:>8.3} s  {}", self.at.as_secs_f64(), self.what)

@@ -10,6 +10,7 @@ use std::{
 };
 
 use duractor_journal::NodeId;
+use parking_lot::Mutex;
 
 use super::{
     settle,
@@ -17,7 +18,6 @@ use super::{
 };
 use crate::simulator::{
     env::paused_runtime,
-    lock::Lock,
     machines::{SavedMachines, Site},
     network::{NetConfig, Stop},
     report::watched,
@@ -27,7 +27,7 @@ use crate::simulator::{
 type Shape = (u32, u32, u16, Vec<(&'static str, String)>);
 type Formed = Arc<OnceLock<Option<Arc<SavedMachines>>>>;
 
-static FORMED: Lock<BTreeMap<Shape, Formed>> = Lock::new(BTreeMap::new());
+static FORMED: Mutex<BTreeMap<Shape, Formed>> = Mutex::new(BTreeMap::new());
 
 /// Returns the disks of a cluster that has formed but has not run an application. Returns `None` if
 /// it fails to form; a run that starts from empty disks then reports why.

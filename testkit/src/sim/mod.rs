@@ -141,14 +141,6 @@ pub use self::{
     transaction::SimTransaction,
     world::{Check, World},
 };
-#[cfg(any(feature = "tools", not(feature = "no-scenarios")))]
-#[doc(hidden)]
-pub use crate::scenarios::app;
-
-// Former names.
-#[doc(hidden)]
-#[allow(deprecated, reason = "re-exports the aliases")]
-pub use self::fault::Struck;
 
 /// Returns a test's name for `cargo test`: its path without the crate name.
 #[doc(hidden)]

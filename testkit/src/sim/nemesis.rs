@@ -12,8 +12,7 @@ use super::{
 };
 use crate::simulator::{
     disk::{Fault as DiskFault, Op, Rule},
-    faults::LOG,
-    machines::Site,
+    machines::{LOG, Site},
     network::Stop,
     rng::Rng,
 };

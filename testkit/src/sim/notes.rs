@@ -3,23 +3,24 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use duractor::testing::replace_marks;
+use parking_lot::Mutex;
 
-use crate::simulator::{lock::Lock, report::unwatched, rng::Rng};
+use crate::simulator::{report::unwatched, rng::Rng};
 
 /// What a run keeps besides its trace and counters.
 pub(super) struct Notes {
-    rng: Lock<Rng>,
-    clock: Lock<u64>,
+    rng: Mutex<Rng>,
+    clock: Mutex<u64>,
     /// The entities whose replies cannot be checked against their journals.
-    pub(super) not_checked: Lock<BTreeSet<String>>,
+    pub(super) not_checked: Mutex<BTreeSet<String>>,
     /// The kinds and keys of the workflows that may be quarantined at the end.
-    pub(super) may_be_quarantined: Lock<BTreeSet<(&'static str, String)>>,
+    pub(super) may_be_quarantined: Mutex<BTreeSet<(&'static str, String)>>,
 }
 
 impl Notes {
     pub(super) fn new(rng: Rng) -> Self {
         let (clock, not_checked, may_be_quarantined) = Default::default();
-        Self { rng: Lock::new(rng), clock, not_checked, may_be_quarantined }
+        Self { rng: Mutex::new(rng), clock, not_checked, may_be_quarantined }
     }
 
     /// Returns a strictly increasing logical time.

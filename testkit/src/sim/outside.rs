@@ -2,10 +2,11 @@
 
 use std::{sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use super::world::World;
-use crate::simulator::{lock::Lock, rng::Rng};
+use crate::simulator::rng::Rng;
 
 impl World {
     /// Returns a clone of the run's shared value with this name, creating it with `make` on first
@@ -99,7 +100,7 @@ pub struct Endpoint<Q, A> {
 
 struct EndpointInner<Q, A> {
     faults: Unreliable,
-    state: Lock<State<Q>>,
+    state: Mutex<State<Q>>,
     handle: Box<dyn Fn(&Q) -> A + Send + Sync>,
 }
 
@@ -153,7 +154,7 @@ impl<Q: Clone + Send + 'static, A: Send + 'static> Endpoint<Q, A> {
         handle: impl Fn(&Q) -> A + Send + Sync + 'static,
     ) -> Self {
         let state = State { rng, received: Vec::new(), down: false };
-        let inner = EndpointInner { faults, state: Lock::new(state), handle: Box::new(handle) };
+        let inner = EndpointInner { faults, state: Mutex::new(state), handle: Box::new(handle) };
         Self { inner: Arc::new(inner) }
     }
 

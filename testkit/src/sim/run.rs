@@ -74,22 +74,25 @@ impl Outcome {
 
 /// A test's script with its type erased, so that the simulator is not compiled again for each test.
 /// The future returns the test's error, if any.
-pub(crate) type Script<'a> =
+#[doc(hidden)]
+pub type Script<'a> =
     dyn Fn(World) -> futures_util::future::LocalBoxFuture<'a, Option<String>> + Sync + 'a;
 
 /// The parameters of one run.
-pub(crate) struct Scenario<'a> {
-    pub(crate) sim: &'a Sim,
+#[doc(hidden)]
+pub struct Scenario<'a> {
+    pub sim: &'a Sim,
     /// The test's name for `cargo test`, if it has one.
-    pub(crate) name: Option<&'a str>,
-    pub(crate) seed: u64,
+    pub name: Option<&'a str>,
+    pub seed: u64,
     /// Numbers of the nemesis faults to inject. `None` injects all.
-    pub(crate) only: Option<Vec<usize>>,
+    pub only: Option<Vec<usize>>,
     /// Whether trace lines are kept.
-    pub(crate) keeps: bool,
+    pub keeps: bool,
 }
 
-pub(crate) fn run_one(scenario: &Scenario<'_>, test: &Script<'_>) -> Outcome {
+#[doc(hidden)]
+pub fn run_one(scenario: &Scenario<'_>, test: &Script<'_>) -> Outcome {
     // Form the cluster off the run's thread. Only a process's first run forms one, and it would
     // consume more random numbers than later runs.
     let left = formed(&scenario.sim.setup);

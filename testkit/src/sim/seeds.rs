@@ -8,6 +8,7 @@ use std::{
 };
 
 use futures_util::FutureExt;
+use parking_lot::Mutex;
 
 use super::{
     builder::{Passes, Sim},
@@ -17,7 +18,7 @@ use super::{
     run::{Outcome, Scenario, Script, run_one},
     world::{Check, World},
 };
-use crate::simulator::{lock::Lock, rng::mix};
+use crate::simulator::rng::mix;
 
 /// Maximum number of runs for minimizing the faults.
 const SHRINK_RUNS: usize = 60;
@@ -158,7 +159,7 @@ pub(super) fn run_all(sim: &Sim, name: &str, test: &Script<'_>) {
     if replay {
         logs::show();
     }
-    let (next, sum) = (AtomicU64::new(seeds.start), Lock::new(Totals::default()));
+    let (next, sum) = (AtomicU64::new(seeds.start), Mutex::new(Totals::default()));
     let work = || loop {
         let seed = next.fetch_add(1, Ordering::Relaxed);
         if seed >= seeds.end {

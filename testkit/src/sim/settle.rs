@@ -15,9 +15,8 @@ use super::{
     world::{Check, Inner, Invariant, World},
 };
 use crate::simulator::{
-    machines::{Site, is_fully_replicated},
+    machines::{Site, is_fully_replicated, shard_map},
     network::Stop,
-    splits,
 };
 
 /// Time limit for the cluster to become fully replicated.
@@ -236,7 +235,7 @@ async fn settled(inner: &Arc<Inner>, subject: &dyn Subject) -> Result<(Held, Jou
 }
 
 async fn journals(inner: &Arc<Inner>, subject: &dyn Subject) -> Result<Journals, String> {
-    let shard = splits::shard_map(&**inner, inner.setup.shards).of(subject.id());
+    let shard = shard_map(&**inner, inner.setup.shards).of(subject.id());
     let mut journals = Journals::new();
     for id in inner.machines().nodes.keys() {
         if has_replica(inner, *id, shard) {

@@ -15,17 +15,17 @@ use duractor::{
 };
 use duractor_journal::{EntityId, EventRecord, Seq};
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 
 use super::history::{
     CommandOutcome, EntityViolation, HandlerContext, JournalModel, SentCommand, reply,
 };
-use crate::simulator::lock::Lock;
 
 /// All entities that received commands, by kind and key. An upgrade can give an entity further
 /// Rust types, each of which is a subject of its own.
 #[derive(Default)]
 pub(super) struct Subjects {
-    all: Lock<BTreeMap<String, BTreeMap<&'static str, Known>>>,
+    all: Mutex<BTreeMap<String, BTreeMap<&'static str, Known>>>,
 }
 
 /// An entity as a `Subject`, and as `Any` for downcasting to its type.
@@ -38,7 +38,7 @@ impl Subjects {
         let types = all.entry(id.to_string()).or_default();
         let version = types.len();
         let of = types.entry(type_name::<E>()).or_insert_with(|| {
-            let of = Arc::new(TypedSubject::<E> { id, version, commands: Lock::default() });
+            let of = Arc::new(TypedSubject::<E> { id, version, commands: Mutex::default() });
             (of.clone(), of)
         });
         // The names of types are not always unique.
@@ -97,7 +97,7 @@ pub(super) struct TypedSubject<E: EventSourced> {
     id: EntityId,
     /// The number of earlier types of this entity, which keeps their request ids apart.
     version: usize,
-    commands: Lock<Vec<SentCommand<E>>>,
+    commands: Mutex<Vec<SentCommand<E>>>,
 }
 
 impl<E: EventSourced> TypedSubject<E> {

@@ -18,25 +18,26 @@ use duractor::{
 };
 use duractor_journal::{NodeId, Timestamp};
 use futures_util::{FutureExt, future::BoxFuture};
+use parking_lot::Mutex;
 use tokio::{
     sync::Notify,
     task::JoinSet,
     time::{Instant, sleep},
 };
 
-#[cfg(feature = "backup")]
-use super::archivers::Archivers;
 use super::{excerpt::untraced, fault::InjectedFault, logs, notes::Notes, subject::Subjects};
 use crate::simulator::{
     client::connect_client,
     disk::{DiskFaults, SimDisk},
     env::SimEnv,
-    lock::Lock,
     machines::{Boot, Machines, Process, SavedMachines, Site},
     network::{NetConfig, Stop},
     recorder::Recorder,
     rng::Rng,
 };
+
+#[cfg(feature = "backup")]
+use super::archivers::Archivers;
 
 /// A client with its type erased, so that its task is not compiled again for each test.
 type Caller = Arc<dyn Fn(World, usize) -> BoxFuture<'static, ()> + Send + Sync>;
@@ -62,18 +63,18 @@ pub(super) struct Inner {
     pub(super) seed: u64,
     /// Numbers of the nemesis faults to inject. `None` injects all.
     pub(super) only: Option<Vec<usize>>,
-    pub(super) injected: Lock<Vec<InjectedFault>>,
+    pub(super) injected: Mutex<Vec<InjectedFault>>,
     pub(super) recorder: Recorder,
     pub(super) notes: Notes,
     pub(super) subjects: Subjects,
     /// Values shared between the application and the test, by name.
-    pub(super) shared: Lock<BTreeMap<String, Box<dyn Any + Send>>>,
+    pub(super) shared: Mutex<BTreeMap<String, Box<dyn Any + Send>>>,
     machines: Machines,
-    tasks: Lock<JoinSet<()>>,
-    pub(super) broken: Lock<ManualFaults>,
-    pub(super) upgrades: Lock<Upgrades>,
+    tasks: Mutex<JoinSet<()>>,
+    pub(super) broken: Mutex<ManualFaults>,
+    pub(super) upgrades: Mutex<Upgrades>,
     #[cfg(feature = "backup")]
-    pub(super) archivers: Lock<Archivers>,
+    pub(super) archivers: Mutex<Archivers>,
     #[cfg(feature = "backup")]
     witness: duractor_backup::store::MemoryStore,
     ending: AtomicBool,
@@ -128,16 +129,16 @@ impl Inner {
             setup,
             seed,
             only,
-            injected: Lock::default(),
+            injected: Mutex::default(),
             recorder: Recorder::new(false).keep_lines(keeps),
             notes: Notes::new(rng),
             subjects: Subjects::default(),
-            shared: Lock::default(),
-            tasks: Lock::default(),
-            broken: Lock::default(),
-            upgrades: Lock::default(),
+            shared: Mutex::default(),
+            tasks: Mutex::default(),
+            broken: Mutex::default(),
+            upgrades: Mutex::default(),
             #[cfg(feature = "backup")]
-            archivers: Lock::default(),
+            archivers: Mutex::default(),
             #[cfg(feature = "backup")]
             witness: Default::default(),
             ending: AtomicBool::new(false),
@@ -440,12 +441,6 @@ impl World {
         (1..=self.nodes()).for_each(|node| self.sim(node).advance_wall_clock(time));
     }
 
-    /// The former name of [`advance_wall_clock`](Self::advance_wall_clock).
-    #[deprecated(note = "renamed to `advance_wall_clock`")]
-    pub fn pass(&self, time: Duration) {
-        self.advance_wall_clock(time)
-    }
-
     /// Waits until a condition is true. Reports a violation if that takes longer than `within`.
     ///
     /// The trace shows the condition's commands only for its first evaluation.
@@ -472,12 +467,6 @@ impl World {
         let mark =
             line.bytes().fold(100, |sum, byte| crate::simulator::rng::mix(sum ^ u64::from(byte)));
         self.inner.log_step(mark, || line);
-    }
-
-    /// The former name of [`trace`](Self::trace).
-    #[deprecated(note = "renamed to `trace`")]
-    pub fn say(&self, line: impl Into<String>) {
-        self.trace(line)
     }
 
     // ----- fault injection

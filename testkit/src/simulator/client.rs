@@ -9,10 +9,10 @@ use duractor::{
 };
 use duractor_journal::{Member, Transport};
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 
 use super::{
     env::SimEnv,
-    lock::Lock,
     machines::Machines,
     network::{SimNetwork, Stop},
 };
@@ -20,7 +20,7 @@ use super::{
 /// The client's links.
 struct ClientLinks {
     net: Arc<SimNetwork>,
-    me: Lock<Option<Member>>,
+    me: Mutex<Option<Member>>,
 }
 
 impl Connect for ClientLinks {
@@ -38,9 +38,9 @@ impl Connect for ClientLinks {
 }
 
 /// Connects a client to the cluster named `simulated` that runs on these machines.
-pub(crate) async fn connect_client(machines: &Machines, seed: u64) -> Result<Client, ClusterError> {
+pub async fn connect_client(machines: &Machines, seed: u64) -> Result<Client, ClusterError> {
     let config = Loader::new().set("cluster.name", "simulated").load()?;
-    let connect = Arc::new(ClientLinks { net: machines.net.clone(), me: Lock::default() });
+    let connect = Arc::new(ClientLinks { net: machines.net.clone(), me: Mutex::default() });
     let discovery = vec![Arc::new(Fixed(machines.addresses())) as _];
     let env = SimEnv::new(seed).env();
     Client::connect_with(ClientComponents { config, env, connect, discovery }).await

@@ -17,6 +17,7 @@ use duractor_journal::{
     env::{Clock, Entropy, Memory, Offload},
 };
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::{
     runtime,
     sync::Notify,
@@ -26,7 +27,6 @@ use tokio::{
 
 use crate::simulator::{
     disk::{DiskFaults, SimDisk},
-    lock::Lock,
     rng::{Rng, STEP, mix},
     watchdog::alive,
 };
@@ -69,7 +69,6 @@ impl SimEnv {
     }
 
     /// Returns the same node's environment with a copy of another disk.
-    #[cfg(feature = "tools")]
     pub(crate) fn with_copy_of(&self, disk: &SimDisk, seed: u64) -> Self {
         Self::from_parts(seed, self.clock.clone(), |seed| disk.fork(seed))
     }
@@ -111,8 +110,8 @@ impl SimEnv {
     }
 
     /// Makes the node's clock report that the machine has just been suspended for this long.
-    #[cfg(feature = "tools")]
-    pub(crate) fn report_suspend(&self, ms: u64) {
+    #[doc(hidden)]
+    pub fn report_suspend(&self, ms: u64) {
         self.clock.suspended_ms.fetch_add(ms, Ordering::Relaxed);
     }
 
@@ -125,12 +124,6 @@ impl SimEnv {
     /// Advances the node's wall clock instantly. Timers are not affected.
     pub fn advance_wall_clock(&self, time: Duration) {
         self.clock.passed_ms.fetch_add(time.as_millis() as u64, Ordering::Relaxed);
-    }
-
-    /// The former name of [`advance_wall_clock`](Self::advance_wall_clock).
-    #[deprecated(note = "renamed to `advance_wall_clock`")]
-    pub fn pass(&self, time: Duration) {
-        self.advance_wall_clock(time)
     }
 
     /// Pauses the node's workers for `time`, simulating a disk that is slow to sync. Work submitted
@@ -209,7 +202,8 @@ pub fn run_sim_with<T>(seed: u64, faults: DiskFaults, test: impl AsyncFnOnce(Sim
 }
 
 /// Creates a single-threaded runtime whose clock jumps to the next timer when it is idle.
-pub(crate) fn paused_runtime() -> io::Result<runtime::Runtime> {
+#[doc(hidden)]
+pub fn paused_runtime() -> io::Result<runtime::Runtime> {
     let mut builder = runtime::Builder::new_current_thread();
     builder.on_thread_park(alive).enable_time().start_paused(true).build()
 }
@@ -286,15 +280,15 @@ impl Entropy for SimEntropy {
 /// Runs jobs inline, and workers as tasks on the runtime.
 #[derive(Default)]
 struct Inline {
-    workers: Lock<Vec<AbortHandle>>,
+    workers: Mutex<Vec<AbortHandle>>,
     stall: Arc<Stall>,
-    exhausted_until: Lock<Option<Instant>>,
+    exhausted_until: Mutex<Option<Instant>>,
 }
 
 /// A pause of the workers.
 #[derive(Default)]
 struct Stall {
-    until: Lock<Option<Instant>>,
+    until: Mutex<Option<Instant>>,
     /// The delay before each step of a worker.
     latency_ms: AtomicU64,
     /// Notified when the stall is ended early.

@@ -2,7 +2,9 @@
 
 /// Declares an enum from one row per variant, with a `name` method and a constant that lists the
 /// variants in order. `ALL` is declared as `[Self; LENGTH]` or as `&[Self]`.
-macro_rules! named_enum {
+#[doc(hidden)]
+#[macro_export]
+macro_rules! __named_enum {
     (
         $(#[$meta:meta])*
         $vis:vis enum $name:ident { $($(#[$doc:meta])* $variant:ident = $text:literal,)* }
@@ -13,7 +15,7 @@ macro_rules! named_enum {
         $vis enum $name { $($(#[$doc])* $variant,)* }
 
         impl $name {
-            $crate::simulator::names::named_enum! {
+            $crate::__named_enum! {
                 @all $vis const [$(Self::$variant),*] as $($all)*
             }
 
@@ -34,4 +36,4 @@ macro_rules! named_enum {
     };
 }
 
-pub(crate) use named_enum;
+pub(crate) use __named_enum as named_enum;

@@ -3,10 +3,10 @@
 use duractor::testing::always_replay;
 
 /// A guard that restores the thread's previous setting when it is dropped.
-pub(crate) struct Replaying(bool);
+pub struct Replaying(bool);
 
 impl Replaying {
-    pub(crate) fn set(is_on: bool) -> Self {
+    pub fn set(is_on: bool) -> Self {
         Self(always_replay(is_on))
     }
 }

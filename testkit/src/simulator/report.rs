@@ -32,10 +32,10 @@ impl From<io::Error> for Violation {
 }
 
 /// The result of a check. A violation ends the seed.
-pub(crate) type Checked<T = ()> = Result<T, Violation>;
+pub type Checked<T = ()> = Result<T, Violation>;
 
 /// Returns a [`Violation`] with the given text as an error.
-pub(crate) fn violated<T>(what: impl Into<String>) -> Checked<T> {
+pub fn violated<T>(what: impl Into<String>) -> Checked<T> {
     Err(Violation(what.into()))
 }
 
@@ -72,18 +72,18 @@ impl Report {
         }
     }
 
-    pub(crate) fn count(&mut self, what: &'static str) {
+    pub fn count(&mut self, what: &'static str) {
         *self.counts.entry(what).or_default() += 1;
     }
 
-    pub(crate) fn fault(&mut self, kind: &'static str, count: u64) {
+    pub fn fault(&mut self, kind: &'static str, count: u64) {
         if count > 0 {
             *self.faults.entry(kind).or_default() += count;
         }
     }
 
     /// Adds the faults that were injected into the network.
-    pub(crate) fn take_network_faults(&mut self, net: &SimNetwork) {
+    pub fn take_network_faults(&mut self, net: &SimNetwork) {
         let counts = net.counts();
         self.fault("frames_lost", counts.lost);
         self.fault("frames_doubled", counts.duplicated);
@@ -92,13 +92,13 @@ impl Report {
     }
 
     /// Adds a disk's faults, and mixes its operations into the trace hash.
-    pub(crate) fn take_disk(&mut self, disk: &SimDisk) {
+    pub fn take_disk(&mut self, disk: &SimDisk) {
         self.take_faults(disk);
         self.trace = mix(self.trace ^ disk.trace_hash());
     }
 
     /// Adds the faults that were injected into the disk.
-    pub(crate) fn take_faults(&mut self, disk: &SimDisk) {
+    pub fn take_faults(&mut self, disk: &SimDisk) {
         const KINDS: [(Fault, &str); 8] = [
             (Fault::Eio, "eio"),
             (Fault::Full, "full"),
@@ -117,21 +117,21 @@ impl Report {
 
 /// Records the steps of a run: always in a hash, and as text when tracing.
 #[derive(Debug, Default)]
-pub(crate) struct Trace {
-    pub(crate) hash: u64,
-    pub(crate) print: bool,
+pub struct Trace {
+    pub hash: u64,
+    pub print: bool,
 }
 
 impl Trace {
-    pub(crate) fn new(print: bool) -> Self {
+    pub fn new(print: bool) -> Self {
         Self { hash: 0, print }
     }
 
-    pub(crate) fn mix(&mut self, number: u64) {
+    pub fn mix(&mut self, number: u64) {
         self.hash = mix(self.hash ^ number).wrapping_add(STEP);
     }
 
-    pub(crate) fn line(&self, text: impl FnOnce() -> String) {
+    pub fn line(&self, text: impl FnOnce() -> String) {
         if self.print {
             eprintln!("{}", text());
         }
@@ -163,7 +163,7 @@ fn watch_panics() {
 }
 
 /// Runs a closure whose panics do not count as violations. Returns `None` if it panics.
-pub(crate) fn unwatched<T>(run: impl FnOnce() -> T) -> Option<T> {
+pub fn unwatched<T>(run: impl FnOnce() -> T) -> Option<T> {
     let before = PANICS.with_borrow(Vec::len);
     let ran = catch_unwind(AssertUnwindSafe(run)).ok();
     PANICS.with_borrow_mut(|panics| panics.truncate(before));
@@ -171,7 +171,7 @@ pub(crate) fn unwatched<T>(run: impl FnOnce() -> T) -> Option<T> {
 }
 
 /// Runs a seed and reports any panic as a violation, including panics in tasks.
-pub(crate) fn watched(seed: impl FnOnce(&mut Report) -> Checked) -> Report {
+pub fn watched(seed: impl FnOnce(&mut Report) -> Checked) -> Report {
     watch_panics();
     PANICS.take();
     WATCHED.set(true);

@@ -57,7 +57,8 @@ impl Rng {
 }
 
 /// Mixes `x` so that every input bit affects all 64 output bits.
-pub(crate) const fn mix(x: u64) -> u64 {
+#[doc(hidden)]
+pub const fn mix(x: u64) -> u64 {
     let x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     x ^ (x >> 31)

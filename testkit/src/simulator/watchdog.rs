@@ -12,7 +12,7 @@ use std::{
 };
 
 /// Interval between checks, in real time.
-pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+pub const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of consecutive checks without a heartbeat after which a run is considered hung. Counting
 /// checks rather than time lets a process survive being suspended, for example by a debugger.
 const MAX_MISSED_CHECKS: u32 = 60;
@@ -23,19 +23,19 @@ thread_local! {
 
 /// Records a heartbeat for this thread. Called when the thread parks, which it must do for virtual
 /// time to advance, or otherwise shows progress.
-pub(crate) fn alive() {
+pub fn alive() {
     HEARTBEATS.with(|heartbeats| heartbeats.fetch_add(1, Ordering::Relaxed));
 }
 
 /// Watches the thread that created it, until dropped.
-pub(crate) struct Watchdog {
+pub struct Watchdog {
     _watched: mpsc::Sender<()>,
 }
 
 impl Watchdog {
     /// Calls `hung` on a separate thread once too many checks have seen no heartbeat.
     #[allow(clippy::disallowed_methods, reason = "the watchdog runs outside the simulation")]
-    pub(crate) fn new(interval: Duration, hung: impl FnOnce() + Send + 'static) -> Self {
+    pub fn new(interval: Duration, hung: impl FnOnce() + Send + 'static) -> Self {
         let (_watched, ends) = mpsc::channel::<()>();
         let heartbeats = HEARTBEATS.with(Arc::clone);
         std::thread::spawn(move || {
@@ -56,7 +56,7 @@ impl Watchdog {
 
 /// Exits the process if a test kit step hangs, because a task that never yields cannot be
 /// cancelled.
-pub(crate) fn watch(kit: &'static str) -> Watchdog {
+pub fn watch(kit: &'static str) -> Watchdog {
     let test = std::thread::current().name().unwrap_or("a test").to_owned();
     Watchdog::new(CHECK_INTERVAL, move || {
         let text = format!(
@@ -70,7 +70,7 @@ pub(crate) fn watch(kit: &'static str) -> Watchdog {
 
 /// Exits the process and reports the seed if a `sim` scenario hangs. Disabled while tracing,
 /// because a slow reader of the trace can block the run.
-pub(crate) fn watch_seed(
+pub fn watch_seed(
     scenario: &str,
     seed: u64,
     planted: Option<&str>,
@@ -85,7 +85,7 @@ pub(crate) fn watch_seed(
 }
 
 /// Prints `text` and exits the process of a hung test.
-pub(crate) fn end(text: &str) -> ! {
+pub fn end(text: &str) -> ! {
     // The test harness buffers `eprintln!` output until the test ends, which would never happen.
     let _ = std::io::stderr().write_all(text.as_bytes());
     std::process::exit(101);

@@ -15,6 +15,7 @@ use futures_util::{
     FutureExt,
     future::{BoxFuture, LocalBoxFuture},
 };
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::{
     runtime::Runtime,
@@ -30,7 +31,6 @@ use crate::{
         whole,
     },
     sim::Passes,
-    simulator::lock::Lock,
 };
 
 /// How long a command is retried.
@@ -161,12 +161,12 @@ struct Inner {
     cluster: Arc<Cluster>,
     client: Client,
     asked: AtomicU64,
-    tasks: Lock<JoinSet<()>>,
+    tasks: Mutex<JoinSet<()>>,
     /// Whether the script has ended.
     ending: AtomicBool,
     /// Nodes that are starting.
-    starting: Lock<BTreeMap<u32, JoinHandle<()>>>,
-    wrong: Lock<Vec<String>>,
+    starting: Mutex<BTreeMap<u32, JoinHandle<()>>>,
+    wrong: Mutex<Vec<String>>,
 }
 
 impl Processes {
@@ -177,10 +177,10 @@ impl Processes {
             cluster,
             client,
             asked: AtomicU64::new(0),
-            tasks: Lock::default(),
+            tasks: Mutex::default(),
             ending: AtomicBool::new(false),
-            starting: Lock::default(),
-            wrong: Lock::default(),
+            starting: Mutex::default(),
+            wrong: Mutex::default(),
         };
         Ok(Self { inner: Arc::new(inner) })
     }

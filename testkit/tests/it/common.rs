@@ -33,7 +33,7 @@ use tracing_subscriber::{filter::LevelFilter, util::SubscriberInitExt};
 
 pub(crate) use self::macros::{commands, handler};
 
-#[path = "../../src/scenarios/macros.rs"]
+#[path = "macros.rs"]
 mod macros;
 
 #[derive(Event)]

@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicBool;
 
 use duractor_testkit::{
     Fault as DiskFault,
-    sim::{Check, Endpoint, Fault, Unreliable, app as purses},
+    sim::{Check, Endpoint, Fault, Unreliable},
 };
 
 use crate::common::*;
@@ -939,20 +939,6 @@ mod slow {
             }
             assert!(names.iter().all(|name| injected.contains(name)), "{injected:?}");
         }
-    }
-
-    /// Runs the same test as `sim --scenario app`.
-    #[test]
-    #[ignore = "slow; .ci/full runs it"]
-    fn app_scenario_passes() {
-        let mut rejected = 0;
-        for seed in 0..10 {
-            let report = purses::run(seed, false);
-            assert_eq!(report.violation, None, "seed {seed}");
-            assert!(report.checked > 50, "seed {seed}: {report:?}");
-            rejected += report.counts["a purse had not enough"];
-        }
-        assert!(rejected > 0, "the report includes the test's marks");
     }
 
     #[sim_test(app, nodes = 3, seeds = 60)]

@@ -211,7 +211,7 @@ fn long_first_copy_marks_no_node() {
 
 mod slow {
     use duractor::NodeBuilder;
-    use duractor_testkit::process::{
+    use duractor_testkit::__private::process::{
         Application, Cluster, Failure, Setup, WholeNode,
         child::{NODE_OF_A_TEST, Program},
         whole,

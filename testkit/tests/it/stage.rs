@@ -1,7 +1,7 @@
 //! Tests that run one script on both simulated nodes and real processes.
 
 use duractor_testkit::{
-    process::child::NODE_OF_A_TEST,
+    __private::process::child::NODE_OF_A_TEST,
     stage::{OnProcesses, Processes, Stage, process_test},
 };
 

@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 pub(crate) use self::shared::{commands, handler};
 
-#[path = "../../../../testkit/src/scenarios/macros.rs"]
+#[path = "../../../../testkit/tests/it/macros.rs"]
 mod shared;
 
 /// Defines commands that report the outcome of a delivery, like [`commands`].

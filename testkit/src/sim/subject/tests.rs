@@ -77,7 +77,7 @@ fn wrong<C: Command>(
 where
     Desk: Handle<C>,
 {
-    let of = TypedSubject::<Desk> { id: id(), version: 0, commands: Lock::default() };
+    let of = TypedSubject::<Desk> { id: id(), version: 0, commands: Mutex::default() };
     let (number, _) = of.begin::<C>(1, command.encode().expect("it encodes"));
     let reply = testing::encode_reply::<C>(&reply).expect("it encodes");
     of.end(number, CommandOutcome::Replied { at: 2, reply, again: false });

@@ -215,10 +215,3 @@ pub fn syncs_need_a_directory(subject: &Subject) {
     disk.sync_dir(dir).unwrap();
     assert_eq!(disk.sync_dir(&dir.join("absent")).unwrap_err().kind(), ErrorKind::NotFound);
 }
-
-// Former names.
-#[doc(hidden)]
-pub use self::{
-    creates_directories as makes_folders, rejects_missing_files as refuses_what_is_not_there,
-    syncs_need_a_directory as syncs_need_a_folder,
-};

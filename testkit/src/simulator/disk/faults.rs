@@ -214,7 +214,8 @@ impl Default for DiskFaults {
 impl DiskFaults {
     /// Picks a random disk type for a simulated run: its sector size, and whether directory changes
     /// become durable in order.
-    pub(crate) fn draw_kind(rng: &mut Rng) -> Self {
+    #[doc(hidden)]
+    pub fn draw_kind(rng: &mut Rng) -> Self {
         Self {
             sector_bytes: if rng.chance(0.2) { 4096 } else { 512 },
             unordered_names: rng.chance(0.3),

@@ -78,17 +78,18 @@ mod state;
 use std::{
     io,
     path::{Path, PathBuf},
-    sync::{Arc, MutexGuard},
+    sync::Arc,
 };
 
 use duractor_journal::disk::{Disk, DiskFile, DiskLock};
+use mount::{Mount, SharedState};
+use parking_lot::{Mutex, MutexGuard};
+use state::State;
+
+use crate::simulator::rng::Rng;
 
 pub use faults::{DiskCounts, DiskFaults, Fault, Op, Rule};
 pub use image::Keep;
-use mount::{Mount, SharedState};
-use state::State;
-
-use crate::simulator::{lock::Lock, rng::Rng};
 
 /// A simulated disk with controls for crashes and fault injection.
 ///
@@ -103,7 +104,7 @@ impl SimDisk {
     /// which always exists.
     #[must_use]
     pub fn new(seed: u64, faults: DiskFaults) -> Arc<Self> {
-        Arc::new(Self { shared: Arc::new(Lock::new(State::new(seed, faults))) })
+        Arc::new(Self { shared: Arc::new(Mutex::new(State::new(seed, faults))) })
     }
 
     /// Returns the disk as seen by the current process. Once that process crashes or is killed,
@@ -128,20 +129,20 @@ impl SimDisk {
         let mut state = self.state().clone();
         state.rng = Rng::new(seed);
         state.kill();
-        Arc::new(Self { shared: Arc::new(Lock::new(state)) })
+        Arc::new(Self { shared: Arc::new(Mutex::new(state)) })
     }
 
     /// Returns a copy that was made file by file, so that its directories have another identity.
-    #[cfg(feature = "tools")]
-    pub(crate) fn copy_files(&self) -> Arc<Self> {
+    #[doc(hidden)]
+    pub fn copy_files(&self) -> Arc<Self> {
         let copy = self.fork(0);
         copy.state().identity ^= 1;
         copy
     }
 
     /// Returns a clone of the volume, whose directories keep their identity.
-    #[cfg(feature = "tools")]
-    pub(crate) fn clone_volume(&self) -> Arc<Self> {
+    #[doc(hidden)]
+    pub fn clone_volume(&self) -> Arc<Self> {
         let copy = self.fork(0);
         copy.state().volume += 1;
         copy

@@ -7,14 +7,14 @@ use std::{
 };
 
 use duractor_journal::disk::{Disk, DiskFile, DiskLock};
+use parking_lot::Mutex;
 
 use super::{
     names::FileId,
     state::{Boot, State},
 };
-use crate::simulator::lock::Lock;
 
-pub(super) type SharedState = Arc<Lock<State>>;
+pub(super) type SharedState = Arc<Mutex<State>>;
 
 /// The disk as one process sees it.
 pub(super) struct Mount {

@@ -6,7 +6,7 @@ use tokio::{sync::Notify, time::timeout};
 
 /// Makes a call on a process. Returns `None` if the process ends first or does not reply within
 /// `time_limit`. `changed` must be notified whenever the process resumes or ends.
-pub(crate) async fn call_process<T>(
+pub async fn call_process<T>(
     changed: &Notify,
     is_frozen: impl Fn() -> bool,
     is_dead: impl Fn() -> bool,

@@ -25,11 +25,10 @@ use std::{
     time::Duration,
 };
 
-use duractor_journal::NodeId;
+use duractor_journal::{NodeId, ShardMap};
 
-#[cfg(any(feature = "tools", not(feature = "no-scenarios")))]
-pub(crate) use self::call::call_process;
-pub(crate) use self::{
+pub use self::{
+    call::call_process,
     place::{Machine, Process},
     site::Site,
     whole::is_fully_replicated,
@@ -41,28 +40,31 @@ use crate::simulator::{
     rng::Rng,
 };
 
+/// The log directory of each node.
+pub const LOG: &str = "/data/log";
+
 /// Identifies one process start within a run.
-pub(crate) type Boot = u64;
+pub type Boot = u64;
 
 /// The state of machines after their processes have ended, from which other runs can continue.
-pub(crate) struct SavedMachines {
+pub struct SavedMachines {
     disks: BTreeMap<NodeId, Arc<SimDisk>>,
     /// How long the machines ran.
     time: Duration,
 }
 
 /// All machines of a run.
-pub(crate) struct Machines {
-    pub(crate) net: Arc<SimNetwork>,
-    pub(crate) nodes: BTreeMap<NodeId, Machine>,
+pub struct Machines {
+    pub net: Arc<SimNetwork>,
+    pub nodes: BTreeMap<NodeId, Machine>,
     /// How often all faults have been healed.
-    pub(crate) heals: Arc<AtomicU64>,
+    pub heals: Arc<AtomicU64>,
     boots: AtomicU64,
 }
 
 impl Machines {
     /// Creates `nodes` machines, numbered from 1, with empty disks of the given kind.
-    pub(crate) fn new(nodes: u32, net: NetConfig, disk: &DiskFaults, rng: &mut Rng) -> Self {
+    pub fn new(nodes: u32, net: NetConfig, disk: &DiskFaults, rng: &mut Rng) -> Self {
         let net = SimNetwork::new(rng.next_u64(), net);
         let mut env = || SimEnv::with_faults(rng.next_u64(), disk.clone());
         let nodes = (1..=nodes).map(|n| (NodeId(n), Machine::new(NodeId(n), env()))).collect();
@@ -70,7 +72,7 @@ impl Machines {
     }
 
     /// Restores machines from the state that an earlier run left.
-    pub(crate) fn used(left: &SavedMachines, net: NetConfig, rng: &mut Rng) -> Self {
+    pub fn used(left: &SavedMachines, net: NetConfig, rng: &mut Rng) -> Self {
         let net = SimNetwork::new(rng.next_u64(), net);
         let mut env = |disk| SimEnv::used(rng.next_u64(), disk, left.time);
         let nodes =
@@ -79,7 +81,7 @@ impl Machines {
     }
 
     /// Captures the state of machines that ran for `time`. Their processes must have ended.
-    pub(crate) fn leave(&self, time: Duration) -> SavedMachines {
+    pub fn leave(&self, time: Duration) -> SavedMachines {
         let copy = |place: &Machine| {
             let disk = place.sim().disk().fork(0);
             disk.crash_keeping(Keep::All);
@@ -92,12 +94,12 @@ impl Machines {
     }
 
     /// Returns the listen addresses of all nodes.
-    pub(crate) fn addresses(&self) -> Vec<String> {
+    pub fn addresses(&self) -> Vec<String> {
         self.nodes.keys().map(|id| SimNetwork::address(*id)).collect()
     }
 
     /// Returns the configuration that every simulated node has.
-    pub(crate) fn config(&self, id: NodeId, shards: u16) -> Vec<(&'static str, String)> {
+    pub fn config(&self, id: NodeId, shards: u16) -> Vec<(&'static str, String)> {
         vec![
             ("node.number", id.0.to_string()),
             ("node.data_dir", "/data".into()),
@@ -111,11 +113,17 @@ impl Machines {
     }
 
     /// Returns the setting with which a fourth node only mirrors shard 0, in about half of the seeds.
-    pub(crate) fn state_replicas(shards: u16) -> (&'static str, String) {
+    pub fn state_replicas(shards: u16) -> (&'static str, String) {
         ("cluster.state_replicas", if shards.is_multiple_of(2) { "3" } else { "5" }.into())
     }
 
     fn next_boot(&self) -> Boot {
         self.boots.fetch_add(1, Ordering::Relaxed) + 1
     }
+}
+
+/// Returns the newest shard map that a running node knows.
+pub fn shard_map(site: &impl Site, initial: u16) -> ShardMap {
+    let maps = site.clusters().map(|cluster| cluster.shard_map());
+    maps.max_by_key(ShardMap::count).unwrap_or_else(|| ShardMap::new(initial))
 }

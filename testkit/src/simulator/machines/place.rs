@@ -2,7 +2,7 @@
 
 use std::{
     sync::{
-        Arc, MutexGuard,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -10,15 +10,16 @@ use std::{
 
 use duractor::{Node, cluster::Cluster};
 use duractor_journal::NodeId;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::Notify, task::AbortHandle, time::Instant};
 
 use super::{Boot, call::call_process, wires::SimLinks};
-use crate::simulator::{env::SimEnv, lock::Lock};
+use crate::simulator::env::SimEnv;
 
 /// A simulated machine: a disk and an optional process.
-pub(crate) struct Machine {
-    pub(crate) id: NodeId,
-    state: Lock<MachineState>,
+pub struct Machine {
+    pub id: NodeId,
+    state: Mutex<MachineState>,
     pub(super) changed: Notify,
 }
 
@@ -35,33 +36,33 @@ pub(super) struct MachineState {
 }
 
 /// A running process.
-pub(crate) struct Process {
-    pub(crate) node: NodeId,
-    pub(crate) boot: Boot,
+pub struct Process {
+    pub node: NodeId,
+    pub boot: Boot,
     pub(super) wires: Arc<SimLinks>,
     pub(super) dead: AtomicBool,
     /// Whether a graceful shutdown has begun.
-    pub(crate) stopping: AtomicBool,
-    pub(super) up: Lock<Up>,
+    pub stopping: AtomicBool,
+    pub(super) up: Mutex<Up>,
 }
 
 /// The components of a process that have started.
 #[derive(Default, Clone)]
-pub(crate) struct Up {
-    pub(crate) cluster: Option<Cluster>,
-    pub(crate) host: Option<Arc<Node>>,
+pub struct Up {
+    pub cluster: Option<Cluster>,
+    pub host: Option<Arc<Node>>,
 }
 
 impl Process {
-    pub(crate) fn is_dead(&self) -> bool {
+    pub fn is_dead(&self) -> bool {
         self.dead.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn is_stopping(&self) -> bool {
+    pub fn is_stopping(&self) -> bool {
         self.stopping.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn up(&self) -> Up {
+    pub fn up(&self) -> Up {
         self.up.lock().clone()
     }
 }
@@ -71,31 +72,31 @@ impl Machine {
         let sim = Arc::new(sim);
         let state =
             MachineState { sim, disks: 0, process: None, last_boot: 0, life: None, frozen: None };
-        Self { id, state: Lock::new(state), changed: Notify::new() }
+        Self { id, state: Mutex::new(state), changed: Notify::new() }
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, MachineState> {
         self.state.lock()
     }
 
-    pub(crate) fn sim(&self) -> Arc<SimEnv> {
+    pub fn sim(&self) -> Arc<SimEnv> {
         self.lock().sim.clone()
     }
 
-    pub(crate) fn last_boot(&self) -> Boot {
+    pub fn last_boot(&self) -> Boot {
         self.lock().last_boot
     }
 
-    pub(crate) fn is_up(&self) -> bool {
+    pub fn is_up(&self) -> bool {
         self.lock().process.is_some()
     }
 
-    pub(crate) fn is_frozen(&self) -> bool {
+    pub fn is_frozen(&self) -> bool {
         self.lock().frozen.is_some()
     }
 
     /// Makes a call on a process of this machine. See [`call_process`].
-    pub(crate) fn call<T>(
+    pub fn call<T>(
         &self,
         process: &Process,
         time_limit: Duration,
@@ -105,8 +106,7 @@ impl Machine {
     }
 
     /// Replaces the disk with a copy of an earlier one. The process must have ended.
-    #[cfg(feature = "tools")]
-    pub(crate) fn put_back(&self, disk: &crate::simulator::disk::SimDisk) {
+    pub fn put_back(&self, disk: &crate::simulator::disk::SimDisk) {
         let mut state = self.lock();
         state.disks += 1;
         state.sim.disk().scrap();

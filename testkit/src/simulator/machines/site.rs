@@ -15,13 +15,14 @@ use duractor::{
     config::{Config, Loader},
 };
 use duractor_journal::{NodeId, ShardId};
+use parking_lot::Mutex;
 use tokio::{
     task::AbortHandle,
     time::{Instant, sleep, sleep_until},
 };
 
 use super::{Boot, Machine, Machines, Process, wires::SimLinks};
-use crate::simulator::{env::SimEnv, lock::Lock, network::Stop, recorder::Recorder, rng::Rng};
+use crate::simulator::{env::SimEnv, network::Stop, recorder::Recorder, rng::Rng};
 
 /// A timeout longer than any run, for callers that have their own bound.
 const LONGEST: Duration = Duration::from_secs(3_600);
@@ -30,7 +31,7 @@ const LONGEST: Duration = Duration::from_secs(3_600);
 const CLOSE_YIELDS: usize = 2_000;
 
 /// The owner of a set of machines, which defines what they run and observes what happens to them.
-pub(crate) trait Site: Send + Sync + Sized + 'static {
+pub trait Site: Send + Sync + Sized + 'static {
     fn machines(&self) -> &Machines;
 
     fn recorder(&self) -> &Recorder;
@@ -155,7 +156,7 @@ pub(crate) trait Site: Send + Sync + Sized + 'static {
             wires: SimLinks::new(&self.machines().net, id),
             dead: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
-            up: Lock::default(),
+            up: Mutex::default(),
         });
         (state.process, state.last_boot) = (Some(process.clone()), boot);
         state.sim.disk().restart();

@@ -9,7 +9,7 @@ use super::Site;
 
 /// Returns whether every node is up and has joined, and every group has all of its replicas. Only
 /// then can any one disk be lost without losing acknowledged data.
-pub(crate) fn is_fully_replicated<S: Site>(site: &S, shards: u16) -> bool {
+pub fn is_fully_replicated<S: Site>(site: &S, shards: u16) -> bool {
     let clusters = site.machines().nodes.keys().map(|id| site.cluster(*id));
     let Some(clusters) = clusters.collect::<Option<Vec<_>>>() else { return false };
     let joined = |cluster: &Cluster| {

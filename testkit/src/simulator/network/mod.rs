@@ -34,6 +34,7 @@ use duractor_journal::{
     Member, NodeId, Transport,
     transport::{Channel, Priority, ProtocolVersion, Receiver, SendError},
 };
+use parking_lot::Mutex;
 use tokio::{
     sync::Notify,
     task::AbortHandle,
@@ -41,7 +42,7 @@ use tokio::{
 };
 
 use self::state::{Call, State};
-use crate::simulator::{lock::Lock, rng::Rng};
+use crate::simulator::rng::Rng;
 
 /// Maximum frame size: the minimum that the transport contract requires.
 const MAX_FRAME_BYTES: usize = 64 << 20;
@@ -143,7 +144,7 @@ pub struct SimNetwork {
 }
 
 struct NetworkContext {
-    state: Lock<State>,
+    state: Mutex<State>,
     /// Notified when an event is due before the delivery task would wake up.
     sooner: Notify,
 }
@@ -152,7 +153,7 @@ impl SimNetwork {
     /// Creates an empty network whose random choices derive from `seed`.
     #[must_use]
     pub fn new(seed: u64, config: NetConfig) -> Arc<Self> {
-        let state = Lock::new(State::new(seed, config));
+        let state = Mutex::new(State::new(seed, config));
         let shared = Arc::new(NetworkContext { state, sooner: Notify::new() });
         let delivery_task = tokio::spawn(run_delivery(Arc::downgrade(&shared))).abort_handle();
         Arc::new(Self { shared, delivery_task })
@@ -185,12 +186,6 @@ impl SimNetwork {
     /// Restores traffic from `from` to `to`.
     pub fn restore_link(&self, from: NodeId, to: NodeId) {
         self.change(|state| state.mend(from, to));
-    }
-
-    /// The former name of [`restore_link`](Self::restore_link).
-    #[deprecated(note = "renamed to `restore_link`")]
-    pub fn mend(&self, from: NodeId, to: NodeId) {
-        self.restore_link(from, to)
     }
 
     /// Restores all cut and slow links, thaws all nodes, and disables loss and duplication.

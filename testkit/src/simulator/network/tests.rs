@@ -7,7 +7,7 @@ use super::*;
 use crate::simulator::env::run_sim;
 
 #[derive(Default)]
-struct Recorder(Lock<Vec<Event>>);
+struct Recorder(Mutex<Vec<Event>>);
 
 impl Receiver for Recorder {
     fn event(&self, event: Event) {

@@ -1,0 +1,56 @@
+//! The features. Each is one module; `restoring` has what several of them do with a backup.
+
+mod activities;
+mod actors;
+mod backups;
+mod brokers;
+mod deliveries;
+mod encryption;
+mod erasure;
+mod export;
+mod nodes;
+mod postgres;
+mod pressure;
+mod read_models;
+mod redundancy;
+mod restores;
+mod restoring;
+mod sites;
+mod splits;
+mod tells;
+mod tenants;
+mod tier;
+mod transactions;
+mod watches;
+mod witness;
+mod workflows;
+
+use duractor_testkit::sim::SimBroker;
+
+use super::{names::Name, run::Run, swarm::Feature};
+use crate::scenarios::prelude::*;
+
+pub(crate) fn create(name: Name, run: &Arc<Run>, rng: &mut Rng) -> Arc<dyn Feature> {
+    match name {
+        Name::Sites => Arc::new(sites::Sites::new(run, rng)),
+        Name::Splits => Arc::new(splits::Splits),
+        Name::Tenants => Arc::new(tenants::Tenants),
+        Name::Transactions => Arc::new(transactions::Transactions::default()),
+        Name::Deliveries => Arc::new(deliveries::Deliveries),
+        Name::Activities => Arc::new(activities::Activities),
+        Name::Workflows => Arc::new(workflows::Workflows),
+        Name::Watches => Arc::new(watches::Watches::default()),
+        Name::Actors => Arc::new(actors::Actors::default()),
+        Name::Postgres => Arc::new(postgres::Postgres::new(rng)),
+        Name::ReadModels => Arc::new(read_models::ReadModels::new(rng)),
+        Name::Export => Arc::new(export::Export),
+        Name::Erasure => Arc::new(erasure::Erasure::default()),
+        Name::Backups => Arc::new(backups::Backups::new(run)),
+        Name::Restores => Arc::new(restores::Restores),
+        Name::Encryption => Arc::new(encryption::Encryption::new(run, rng)),
+        Name::Tier => Arc::new(tier::Tier::new(run, rng)),
+        Name::Nodes => Arc::new(nodes::Nodes),
+        Name::Brokers => Arc::new(brokers::Brokers(SimBroker::new(rng.next_u64()))),
+        Name::Witness => Arc::new(witness::Witness::new(run, rng)),
+    }
+}

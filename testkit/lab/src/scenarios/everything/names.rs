@@ -1,0 +1,100 @@
+//! The names of the features, and the pairs that they form.
+
+use std::sync::LazyLock;
+
+use duractor_testkit::__private::named_enum;
+
+named_enum! {
+    /// A feature. Their invariants are checked in this order.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+    pub(crate) enum Name {
+        /// First, because its check completes a promotion.
+        Sites = "sites",
+        Splits = "splits",
+        Tenants = "tenants",
+        Transactions = "transactions",
+        Deliveries = "deliveries",
+        Activities = "activities",
+        Workflows = "workflows",
+        Watches = "watches",
+        Actors = "actors",
+        Postgres = "postgres",
+        ReadModels = "read_models",
+        Export = "export",
+        Erasure = "erasure",
+        Backups = "backups",
+        Restores = "restores",
+        Encryption = "encryption",
+        Tier = "tier",
+        /// The machines themselves. Every seed has them, so they are in no pair.
+        Nodes = "nodes",
+        Witness = "witness",
+        Brokers = "brokers",
+    }
+    pub(crate) fn name;
+    const ALL: &[Self];
+}
+
+impl Name {
+    /// Returns the features that a seed can turn on.
+    pub(crate) fn optional() -> impl Iterator<Item = Self> + Clone {
+        Self::ALL.iter().copied().filter(|name| *name != Self::Nodes)
+    }
+
+    /// Returns whether Duractor refuses to run both features in one cluster.
+    pub(crate) fn excludes(self, other: Self) -> bool {
+        const REFUSED: &[[Name; 2]] =
+            &[[Name::Postgres, Name::Tier], [Name::Postgres, Name::Witness]];
+        REFUSED.contains(&[self, other]) || REFUSED.contains(&[other, self])
+    }
+}
+
+/// Two features.
+#[derive(Debug)]
+pub struct Pair {
+    pub(crate) features: [Name; 2],
+    counter: String,
+    cluster_counter: String,
+}
+
+impl Pair {
+    /// Returns all pairs, ordered by their first feature and then by their second.
+    #[must_use]
+    pub fn all() -> &'static [Self] {
+        static ALL: LazyLock<Vec<Pair>> = LazyLock::new(|| {
+            let with_later = |one: Name| {
+                Name::optional().filter(move |other| one < *other).map(move |other| Pair {
+                    features: [one, other],
+                    counter: format!("{}+{}", one.name(), other.name()),
+                    cluster_counter: format!("{}+{} in a cluster", one.name(), other.name()),
+                })
+            };
+            Name::optional().flat_map(with_later).collect()
+        });
+        &ALL
+    }
+
+    /// Returns the names of the features.
+    #[must_use]
+    pub fn names(&self) -> [&'static str; 2] {
+        self.features.map(Name::name)
+    }
+
+    /// Returns the name under which reports count the seeds in which both acted on one entity.
+    #[must_use]
+    pub fn counter(&self) -> &str {
+        &self.counter
+    }
+
+    /// Like [`counter`](Self::counter), for the seeds that begin with several nodes.
+    #[must_use]
+    pub fn cluster_counter(&self) -> &str {
+        &self.cluster_counter
+    }
+
+    /// Returns whether Duractor refuses to run both features in one cluster.
+    #[must_use]
+    pub fn is_refused(&self) -> bool {
+        self.features[0].excludes(self.features[1])
+    }
+}

@@ -1,0 +1,19 @@
+//! All integration tests in one binary, so that it is built once and tests from all files run in
+//! parallel.
+
+#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+mod cluster;
+mod determinism;
+mod input_limits;
+mod layers;
+mod pages;
+mod projections;
+mod seeds;
+mod slow;
+mod storage;
+mod storage_regressions;
+mod tools;
