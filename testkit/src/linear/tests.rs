@@ -238,8 +238,6 @@ fn calls_without_effect_are_ignored() {
     assert!(verdict(&vec![unknown, get(7)]).is_err());
 }
 
-/// Cause: every visited state was memoized. Consequence: a search exhausted memory before reaching
-/// its step limit. Fix: the number of memoized states is bounded, which does not change the result.
 #[test]
 fn search_memoization_is_bounded() {
     // All calls overlap and the last is never valid, so every subset of the others is tried.

@@ -236,8 +236,7 @@ fn starts_from_data_of_older_release() {
     assert_eq!(kit.run(Get).reply(), &300);
 }
 
-/// Cause: the last version of a retired name counted as current. Consequence: the kit demanded that
-/// it decode to itself. Fix: that applies only to the events that the entity writes.
+/// Only the events that the entity still writes must decode to themselves.
 #[test]
 fn starts_from_retired_events() {
     let builder = EntityTestKit::builder(Account::default()).given_stored("Viewed", 1, vec![]);
@@ -493,9 +492,6 @@ handler!(Caller, Panic, |_, _, _| {
         .no_reply()
 });
 
-/// Cause: log lines named at most the entity. Consequence: a request could not be traced through
-/// the log. Fix: lines logged while a command is handled, including by its side effects, name the
-/// command and its request.
 #[test]
 fn command_logs_include_request_id() {
     let log = CapturedLog::start(LevelFilter::DEBUG);
@@ -509,8 +505,7 @@ fn command_logs_include_request_id() {
     }
 }
 
-/// Cause: a crash stopped only the entities. Consequence: their side effects kept running, so a
-/// test never saw one being lost. Fix: a crash stops them too, while a shutdown waits for them.
+/// A crash stops side effects, while a shutdown waits for them.
 #[test]
 fn crash_cancels_side_effects() {
     let calls = Arc::new(AtomicU64::new(0));

@@ -21,3 +21,4 @@ mod sim;
 mod skipping;
 mod slow_links;
 mod stage;
+mod storage;

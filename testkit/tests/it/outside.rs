@@ -75,8 +75,7 @@ async fn mail(singleton: Singleton, mailer: Endpoint<u64, ()>) -> Result<(), Box
     }
 }
 
-/// Cause: a rejected call took no time. Consequence: an application that retried immediately kept
-/// virtual time from advancing, and its test hung. Fix: each call takes at least 1 ms.
+/// An application that retries rejected calls immediately must not stop virtual time.
 #[sim_test(app, seeds = 1)]
 async fn time_advances_while_endpoint_is_down(world: World) -> Result<(), AskError> {
     let mailer = mailer(&world);
@@ -140,8 +139,6 @@ fn hasty(node: NodeBuilder, world: &World) -> NodeBuilder {
     node.register(Hasty { mailer: good_mailer(world) })
 }
 
-/// Cause: a crash stopped only a node's entities. Consequence: their side effects kept running, so
-/// no test detected a mail lost in a crash. Fix: a crash stops them too.
 #[sim_test(hasty, seeds = 3)]
 async fn node_crash_cancels_side_effects(world: World) -> Result<(), AskError> {
     world.ask::<Hasty, _>("shop", Place { order: 1 }).await?;
@@ -168,8 +165,7 @@ async fn print(singleton: Singleton, printer: Endpoint<u64, ()>) -> Result<(), B
     }
 }
 
-/// Cause: an in-flight call was cancelled with its caller. Consequence: no test detected an
-/// external system that ignores fencing tokens. Fix: a request that was sent always arrives.
+/// A request that was sent arrives even if its caller is cancelled.
 #[test]
 fn call_may_arrive_after_those_of_next_owner() {
     let sim = Sim::new(|node, world: &World| {

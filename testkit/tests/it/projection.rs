@@ -336,9 +336,6 @@ impl Projection for Amounts {
     }
 }
 
-/// Cause: a tail returned deleted events until their file was rewritten, and omitted them silently
-/// afterwards. Consequence: a read model depended on the timing of compaction. Fix: deleted events
-/// are never delivered, and a worker that may have missed some logs a warning.
 #[test]
 fn projection_skips_deleted_events_and_warns() {
     use duractor::{EntityId, Journal};

@@ -126,8 +126,6 @@ async fn full_disk_loses_nothing(world: World) {
     world.restart(2);
 }
 
-/// Cause: healing cleared all disk faults except stalls. Consequence: the cluster stayed stalled
-/// for a test that continued after `heal`. Fix: healing also ends stalls.
 #[sim_test(app, seeds = 3)]
 async fn heal_ends_disk_stalls(world: World) {
     (1..=3).for_each(|node| world.stall_disk(node, secs(600)));
@@ -179,8 +177,6 @@ fn diaries(node: NodeBuilder, _: &World) -> NodeBuilder {
     node.register(Diary(EntitySettings::default()))
 }
 
-/// Cause: a node with a full disk kept its leaderships. Consequence: those shards accepted no
-/// writes until space was freed. Fix: other nodes take them over after a few seconds.
 #[sim_test(diaries, seeds = 3)]
 async fn full_disk_does_not_block_shards_for_long(world: World) {
     world.fill_disk(2);
@@ -192,8 +188,6 @@ async fn full_disk_does_not_block_shards_for_long(world: World) {
     }
 }
 
-/// Cause: freezing a frozen node did not extend the freeze. Consequence: a test that needed a long
-/// pause got a short one. Fix: the later deadline applies.
 #[sim_test(app, seeds = 3)]
 async fn freeze_lasts_until_later_deadline(world: World) {
     let (began, pause) = (world.elapsed(), secs(2));
@@ -204,9 +198,6 @@ async fn freeze_lasts_until_later_deadline(world: World) {
     assert!(world.elapsed() - began >= pause);
 }
 
-/// Cause: the nemesis checked for the end of the run only after its pause. Consequence: with pauses
-/// averaging a minute, some seeds failed because a task never finished. Fix: the end of the run
-/// interrupts the pause.
 #[test]
 fn nemesis_with_long_pauses_ends_with_run() {
     for seed in 0..3 {
@@ -217,9 +208,6 @@ fn nemesis_with_long_pauses_ends_with_run() {
     }
 }
 
-/// Cause: fewer than half of one node is zero nodes. Consequence: the nemesis never stopped the
-/// only node, and counted partitions that cut nothing. Fix: the only node may be stopped, and
-/// restarts.
 #[test]
 fn nemesis_crashes_single_node() {
     let faults = |fault: Fault| {
@@ -235,8 +223,6 @@ fn nemesis_crashes_single_node() {
     assert!(faults(Fault::Partition).is_empty());
 }
 
-/// Cause: a panic in a spawned task was recorded, but then replaced by the test's own later
-/// failure.
 #[test]
 fn panic_in_spawned_task_is_reported() {
     let outcome = with(Mistake::None).run(3, async |world: World| {
@@ -262,9 +248,7 @@ fn found(mistake: Mistake) -> String {
     })
 }
 
-/// Cause: an invalid command, such as one with an invalid key, only returned an error that tests
-/// ignore, and checked commands were not counted. Consequence: a test that checked nothing passed.
-/// Fix: both cases fail the test.
+/// An invalid command fails the test, and so does a run without any checked command.
 #[test]
 fn test_that_checks_nothing_fails() {
     let outcome = with(Mistake::None).run(1, async |world: World| {
@@ -281,8 +265,7 @@ fn test_that_checks_nothing_fails() {
     assert!(text.contains("no reply was received and checked"), "{text}");
 }
 
-/// Cause: clients start only once the script waits for something. Consequence: a test that forgot
-/// to advance time did nothing and passed.
+/// Clients start only once the script waits, so a script that never does would check nothing.
 #[test]
 fn test_in_which_no_time_passes_fails() {
     let text = failure_message(|| {
@@ -291,9 +274,6 @@ fn test_in_which_no_time_passes_fails() {
     assert!(text.contains("clients did nothing because no time passed"), "{text}");
 }
 
-/// Cause: transaction outcomes were not counted, and an effect that is not allowed in a transaction
-/// only returned an error that tests ignore. Consequence: a test passed although none of its
-/// transactions ever committed.
 #[test]
 fn test_whose_transactions_never_commit_fails() {
     let outcome = pockets().nodes(1).run(1, async |world: World| {
@@ -334,9 +314,6 @@ impl DurableState for Board {
 
 handler!(Board, Write, |number, write, _| Self::replace(write.number).reply_with(*number));
 
-/// Cause: handler states could be reconstructed only from an entity's first event. Consequence: an
-/// entity that keeps only its newest state was no longer checked after about 100 changes. Fix: the
-/// oldest retained event is a complete state.
 #[test]
 fn durable_state_is_checked_from_oldest_retained_state() {
     let sim = Sim::new(|node, _: &World| node.register(Board));
@@ -381,8 +358,6 @@ handler!(Basket, Fill, |_, _, _| {
     Self::persist(Filled { items: (0..50).map(|item| (item, 1)).collect() }).no_reply()
 });
 
-/// Cause: events are compared by their bytes, whose order varies for a `HashMap`. Consequence: a
-/// correct application was reported as wrong. Fix: the message gives the remedy.
 #[test]
 fn hash_map_in_event_is_explained() {
     let sim = Sim::new(|node, _: &World| node.register(Basket));
@@ -439,8 +414,7 @@ fn counters() -> Sim {
     Sim::new(|node, _: &World| node.register(Counter))
 }
 
-/// Cause: the message mentioned only `HashMap` order. Consequence: a handler that generates ids or
-/// reads a clock got the advice to use a `BTreeMap`. Fix: the message names those causes first.
+/// The message names generated ids and clocks before the order of a `HashMap`.
 #[test]
 fn id_generated_in_handler_is_explained() {
     let outcome = counters().run(1, async |world: World| {
@@ -449,9 +423,7 @@ fn id_generated_in_handler_is_explained() {
     assert_violation(&outcome, "random numbers or ids");
 }
 
-/// Cause: a command that always failed counted as one without effect. Consequence: a test passed
-/// although the application could never execute the command. Fix: no fault makes a handler fail, so
-/// this is a violation.
+/// No fault makes a handler fail, so a command that always fails is a violation.
 #[test]
 fn always_failing_command_is_reported() {
     let outcome = counters().run(1, async |world: World| {
@@ -494,10 +466,7 @@ handler!(Gate, Knock, |open, _, context| {
     Effect::reply(context.now().0)
 });
 
-/// Cause: the revision at which a command was handled was unknown, so the check re-ran its handler
-/// after every event, even within a batch, using the previous event's time. Consequence: handlers
-/// were blamed for states that never existed, marks were counted for those states, and
-/// time-dependent replies matched nothing. Fix: the handler is re-run only where it originally ran.
+/// The check runs a handler again only at the revision and time at which it first ran.
 #[test]
 fn handlers_are_checked_on_states_they_saw() {
     let sim = Sim::new(|node, _: &World| node.register(Gate));
@@ -541,9 +510,6 @@ fn test_without_seeds_fails() {
     assert!(text.contains("is empty, so nothing would be tested"), "{text}");
 }
 
-/// Cause: `always` invariants were checked every 100 ms, but not after the script ended.
-/// Consequence: a test that broke one in its last step passed. Fix: they are checked once more at
-/// the end.
 #[test]
 fn always_invariant_is_checked_after_script() {
     let broken = Arc::new(AtomicBool::new(false));
@@ -618,9 +584,6 @@ fn hash_map_order_is_derived_from_seed() {
     assert_eq!(replayed.first(), Some(&all[2]));
 }
 
-/// Cause: `SIM_SEED` injected all faults again, and `RUST_LOG` had no effect. Consequence: the
-/// minimized faults could be read but not replayed. Fix: `SIM_FAULTS` selects the faults, and nodes
-/// log.
 #[test]
 fn seed_replays_with_selected_faults() {
     let test = "sim::slow::accounts_under_everything";
@@ -791,8 +754,7 @@ impl EventSourced for Odd {
 
 handler!(Odd, Receive, |_, Receive { cents }, _| Self::persist(Shifted { by: cents }).no_reply());
 
-/// Cause: only entities that received commands from the test were checked. Consequence: bugs in an
-/// entity that only receives deliveries went undetected. Fix: an entity can be watched.
+/// An entity that only receives deliveries is checked if the test watches it.
 #[test]
 fn watched_entity_is_checked() {
     let run = |watch| {
@@ -811,9 +773,7 @@ fn watched_entity_is_checked() {
     assert_violation(&run(true), text);
 }
 
-/// Cause: invariants were checked once, even while deliveries were in flight. Consequence: money in
-/// transit between entities was reported missing. Fix: invariants are retried for a while until
-/// they hold.
+/// Money in transit between entities must not be reported as missing.
 #[test]
 fn invariants_wait_for_deliveries() {
     passes(pockets(), 1, async |world: World| {
@@ -822,8 +782,6 @@ fn invariants_wait_for_deliveries() {
     });
 }
 
-/// Cause: a test and its invariants had no time limit. Consequence: a test that waited forever, for
-/// example on a lock that it held itself, hung without reporting its seed. Fix: both have a limit.
 #[test]
 fn test_that_never_ends_is_reported() {
     let sim = with(Mistake::None).ends_within(secs(3));
@@ -885,9 +843,6 @@ fn unreliable_endpoint_injects_faults() {
     });
 }
 
-/// Cause: a command that may have taken effect was resent even to entities without deduplication.
-/// Consequence: the application was reported as executing commands twice. Fix: such a command is
-/// not resent.
 #[test]
 fn command_is_not_resent_without_deduplication() {
     let settings = EntitySettings::default().dedup_count(0);
@@ -949,9 +904,6 @@ mod slow {
         world.advance(secs(3)).await;
     }
 
-    /// Cause: the nemesis restored the links that it had cut and restarted the nodes that it had
-    /// stopped, even if the test had since cut or stopped them too. Consequence: in some seeds, a
-    /// partition ended early.
     #[sim_test(app, seeds = 40, without = Check::Linearizable)]
     #[ignore = "slow; .ci/full runs it"]
     async fn nemesis_does_not_heal_scripted_faults(world: World) {
@@ -1137,9 +1089,7 @@ mod slow {
         }
     }
 
-    /// Cause: all panics counted as the same failure. Consequence: with fewer faults a different
-    /// assertion failed, and only that one was reported. Fix: a panic's location is part of its
-    /// identity.
+    /// With fewer faults, a panic at another location must not pass for the same failure.
     #[test]
     #[ignore = "slow; .ci/full runs it"]
     fn minimization_preserves_the_failure() {

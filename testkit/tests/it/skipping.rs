@@ -79,8 +79,7 @@ fn kit_skips_a_year_and_fires_reminders_and_timers_on_time() {
     assert_eq!(kit.now().since(began).as_secs(), 365 * DAY.as_secs());
 }
 
-/// Cause: the node polled every second while a timer kept its entity in memory. Consequence: each
-/// day took seconds. Fix: the kit pauses the polling.
+/// The node's polling must not slow down a jump of days while a timer keeps an entity in memory.
 #[test]
 fn kit_jumps_to_a_timer() {
     let wakeups = |days: u32| {
@@ -97,8 +96,7 @@ fn kit_jumps_to_a_timer() {
     assert!(many <= 2 * few && few < 10_000, "{few}, {many}");
 }
 
-/// Cause: the only member counted as level 1 until it had recorded its own description.
-/// Consequence: a tenant's first commands were told to upgrade it. Fix: a node knows its own level.
+/// The only member serves a tenant even before it has recorded its own description.
 #[test]
 fn single_node_serves_a_tenant_at_once() {
     passes(sim().nodes(1), 1, async |world: World| {

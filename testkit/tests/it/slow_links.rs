@@ -147,8 +147,7 @@ async fn slow_node_is_relieved(world: &World, leaders: &[u32], slow: u32, busy: 
     world.until("the node leads its shards again", secs(70), has_recovered).await;
 }
 
-/// Cause: no symptom covered a link's bandwidth. Consequence: small commands to a node's shards
-/// timed out behind its catch-up for as long as the link was slow. Fix: the wait is measured.
+/// Small commands must not keep timing out behind a node's catch-up over a slow link.
 #[test]
 fn node_behind_slow_links_gives_up_its_shards_until_they_recover() {
     run(with_long_log(), 1, async |world, leaders| {

@@ -96,9 +96,6 @@ fn a_script_on_processes_fails() {
     OnProcesses::new(app).shards(1).test("stage::a_script_on_processes_fails", cut_off);
 }
 
-/// Cause: only processes still running at the end of the test were checked. Consequence: a node
-/// that had died by itself was killed and restarted by the script, and the test passed. Fix:
-/// killing a node that has already exited fails the test.
 #[test]
 #[should_panic(expected = "ended: signal")]
 fn a_node_that_died_by_itself_does_not_pass_for_killed() {
@@ -115,8 +112,6 @@ fn a_node_that_died_by_itself_does_not_pass_for_killed() {
     });
 }
 
-/// Cause: each node process set up logging even if the test had already done so. Consequence: no
-/// node started. Fix: an existing subscriber is kept.
 #[test]
 fn a_test_on_processes_may_set_up_logging() {
     // Only in the node processes, because other tests share this one.

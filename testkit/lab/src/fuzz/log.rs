@@ -149,9 +149,7 @@ mod tests {
         assert!(run_sim(1, async |sim| install(&sim, &chunk, shard, cut).await));
     }
 
-    /// Cause: a sealed file's commit order referred to events that the file stores at other
-    /// positions. Consequence: a reader tailing the shard read them in an endless loop. Fix: the
-    /// file is reported as corrupted.
+    /// A commit order that refers to events at other positions must not make a reader loop forever.
     #[test]
     fn mismatched_commit_order_is_corruption() {
         let sealed = include_bytes!("../../fuzz/corpus/sealed_file/order_of_others");
@@ -159,9 +157,6 @@ mod tests {
         assert!(!run_sim(1, async |sim| recover(&sim, sealed).await));
     }
 
-    /// Cause: a checkpoint was accepted although it held a batch with a later writer epoch than its
-    /// own. Consequence: the shard had one epoch until the node restarted, and the other
-    /// afterwards. Fix: the checkpoint is rejected.
     #[test]
     fn checkpoint_with_batch_of_later_epoch_is_rejected() {
         let chunk = include_bytes!("../../fuzz/corpus/checkpoint/later_epoch");

@@ -1,5 +1,5 @@
-//! Faults that the `cluster` scenario once found. Seeds drift, so each test requires the mark in its
-//! fix, and searches for a run that passes it.
+//! Rare cases of the `cluster` scenario. Seeds drift, so each test searches for a run that passes
+//! the mark of its case.
 
 use std::collections::BTreeMap;
 
@@ -23,21 +23,16 @@ fn reach(mark: &str, planted: Option<Planted>) -> Report {
 mod slow {
     use super::*;
 
-    /// Cause: a lease was renewed and its shard's ownership epoch changed at the same virtual
-    /// instant. The lock reported an unknown lease, but the session considered its renewal recent
-    /// enough and retried immediately. Consequence: it retried forever, because no time passed.
-    /// Fix: if no time has passed, the session waits briefly and then renews.
+    /// A lease that is renewed at the instant of a change of ownership must not be retried forever.
     #[test]
     #[ignore = "slow; .ci/full runs it"]
     fn session_with_unknown_lease_waits_before_retrying() {
-        // The planted bug makes the coincidence likely. Without the fix, the run hangs at the mark.
+        // The planted bug makes the coincidence likely. A failing run hangs at the mark.
         reach("renewal_awaited_the_clock", Some(Planted::HostedEarly));
     }
 
-    /// Cause: an acquire request waited in the lock's queue for up to 60 s, and one sent while a
-    /// link reconnected was lost silently. Consequence: a session kept waiting for a minute
-    /// although the lock was free. Fix: the session repeats the request every 5 s, keeping its
-    /// place in the queue.
+    /// A request that is lost while a link reconnects must not leave a session waiting for a free
+    /// lock.
     #[test]
     #[ignore = "slow; .ci/full runs it"]
     fn lost_lock_request_is_retried() {

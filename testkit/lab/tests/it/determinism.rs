@@ -27,7 +27,6 @@ fn runs_of_a_seed_with_many_features_are_equal() {
 mod slow {
     use super::*;
 
-    // The workers waited on a `watch` channel, which wakes its receivers in a random order.
     #[test]
     #[ignore = "slow; .ci/full runs it"]
     fn projection_runs_of_a_seed_are_equal() {

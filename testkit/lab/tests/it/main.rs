@@ -15,5 +15,4 @@ mod projections;
 mod seeds;
 mod slow;
 mod storage;
-mod storage_regressions;
 mod tools;

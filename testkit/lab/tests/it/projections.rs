@@ -1,13 +1,11 @@
-//! Seeds of the `projections` scenario that once failed.
+//! Seeds of the `projections` scenario that reach rare cases.
 
 use duractor_lab::scenarios::projections;
 
 mod slow {
     use super::*;
 
-    // After a split, a query cursor (47) or a token (669) reached a node before the split did,
-    // parked events were not redelivered (191), and a second version marked unhandled events as
-    // replays (518).
+    /// Cursors, tokens, parked events and replay marks stay correct across a split.
     #[test]
     #[ignore = "slow; .ci/full runs it"]
     fn progress_carries_over_a_split() {

@@ -88,27 +88,8 @@ fn append_to_entities() {
 }
 
 #[test]
-fn ask() {
-    bench("ask --callers 1,8 --entities 5 --seconds 0.1", 2, "callers asks_per_s p50_us p99_us");
-}
-
-#[test]
-fn ask_at_owner_and_remote_node() {
-    let line = "ask --nodes 3 --writers 4 --entities 5 --shards 3 --seconds 0.2";
-    let results = bench(line, 4, "callers asks_per_s p50_us p99_us");
-    let rows = results.iter().map(|row| format!("{} {}", row["what"], row["at"]).replace('"', ""));
-    let rows: Vec<_> = rows.collect();
-    assert_eq!(rows, ["read owner", "read other", "persist owner", "persist other"]);
-}
-
-#[test]
 fn files() {
     bench("files --files 1 --entities 20", 1, "new_per_s cold_per_s kept");
-}
-
-#[test]
-fn recover() {
-    bench("recover --entities 50 --events 4", 2, "entities_per_s events_per_s start_ms");
 }
 
 #[test]
@@ -191,8 +172,6 @@ fn sim_reports_the_planted_bugs_it_found() {
     assert!(all["median_seeds"]["log/ack-before-fsync"].as_u64() <= Some(10), "{all}");
 }
 
-/// Cause: a worker process reported only its first ten violations. Consequence: the nightly report
-/// and `failures.txt` lacked the rest. Fix: it reports all of them.
 #[test]
 fn sim_lists_every_failed_seed() {
     let line = "--scenario log --planted ack-before-fsync --finds 12 --seeds 2000 --json";
@@ -334,35 +313,6 @@ mod slow {
 
     #[test]
     #[ignore = "slow; .ci/full runs it"]
-    fn replay() {
-        let results =
-            bench("replay --events 2000 --stream-events 50", 8, "events_per_s events_read");
-        for result in results {
-            assert_eq!(result["events_read"], 2000, "{result}");
-            assert_eq!(result["cold_by"].is_string(), result["cache"] == "cold", "{result}");
-        }
-    }
-
-    #[test]
-    #[ignore = "slow; .ci/full runs it"]
-    fn backlog() {
-        bench("backlog --calls 200", 1, "active calls_per_s bytes_per_call rss_mib");
-    }
-
-    #[test]
-    fn steps() {
-        bench("steps --sequence 2,4 --fan-out 4 --total 8", 3, "steps_per_s cpu_us");
-    }
-
-    #[test]
-    #[ignore = "slow; .ci/full runs it"]
-    fn open() {
-        let results = bench("open --events 500,1000", 4, "open_ms rss_mib log_mib");
-        assert_eq!((&results[0]["events"], &results[2]["events"]), (&500.into(), &1000.into()));
-    }
-
-    #[test]
-    #[ignore = "slow; .ci/full runs it"]
     fn bench_backup_compares_setups_and_restores() {
         let line = "backup --callers 4 --rounds 2 --window-seconds 0.05 --events 2000";
         let rows = results(BENCH, &format!("{line} --probe-seconds 0.02 --json"));
@@ -370,34 +320,6 @@ mod slow {
         assert_eq!(plain["kept"].as_f64(), Some(1.0));
         for value in [&archived["kept"], &encrypted["kept"], &restore["restored_per_s"]] {
             assert!(value.as_f64() > Some(0.0), "{rows:?}");
-        }
-    }
-
-    #[test]
-    #[ignore = "slow; .ci/full runs it"]
-    fn bench_standby_measures_lag_and_promotion() {
-        bench("standby --seconds 0.5", 1, "max_per_s max_lag_s promotion_s");
-    }
-
-    #[test]
-    #[ignore = "slow; .ci/full runs it"]
-    fn bench_project_measures_delay_and_queries() {
-        let line =
-            "project --parts delay,query --events 3000 --entities 20 --callers 4 --seconds 0.2";
-        let rows = bench(line, 3, "ratio");
-        let [delay, written, merged] = &rows[..] else { panic!("{rows:?}") };
-        assert!(written["matches"] == 3 && merged["matches"] == 3, "{rows:?}");
-        for value in [&delay["max_per_s"], &merged["speedup"], &merged["range_ms"]] {
-            assert!(value.as_f64() > Some(0.0), "{rows:?}");
-        }
-    }
-
-    #[test]
-    #[ignore = "slow; .ci/full runs it"]
-    fn replay_on_follower() {
-        let line = "replay --nodes 3 --events 1000 --streams many --stream-events 50 --shards 3";
-        for result in bench(line, 2, "events_per_s events_read") {
-            assert_eq!(result["events_read"], 1000, "{result}");
         }
     }
 
@@ -419,15 +341,6 @@ mod slow {
         let results = bench(line, 1, fields);
         assert_eq!(results[0]["errors"], 0, "{results:?}");
         assert!(results[0]["asks_per_s"].as_f64() > Some(0.0), "{results:?}");
-    }
-
-    #[test]
-    #[ignore = "slow; .ci/full runs it"]
-    fn rebalance() {
-        let line = "rebalance --events 300 --callers 2 --entities 20 --shards 3 --seconds 0.2";
-        let fields = "rebalance_s before_per_s meanwhile_per_s after_per_s kept worst_ms errors";
-        let results = bench(line, 1, fields);
-        assert!(results[0]["events"].as_u64() >= Some(300), "{results:?}");
     }
 
     #[test]
@@ -463,31 +376,8 @@ mod slow {
 
     #[test]
     #[ignore = "slow; .ci/full runs it"]
-    fn tier() {
-        let line = "tier --events-mb 3 --local-mb 2 --entities 50 --callers 16";
-        let results = bench(line, 2, "commands_per_s kept peak_log_mb");
-        assert!(results[1]["replace_s"].as_f64() > Some(0.0), "{results:?}");
-    }
-
-    #[test]
-    #[ignore = "slow; .ci/full runs it"]
-    fn catchup() {
-        let line = "catchup --events 300 --writers 2 --seconds 0.2 --shards 2";
-        let results = bench(line, 2, "catch_up_s before_per_s meanwhile_per_s meanwhile_ratio");
-        assert_eq!((&results[0]["lag"], &results[1]["lag"]), (&"missed".into(), &"empty".into()));
-    }
-
-    #[test]
-    #[ignore = "slow; .ci/full runs it"]
     fn idle() {
         bench("idle --shards 1,3 --seconds 0.2 --insecure", 2, "cpu_percent us_per_group");
-    }
-
-    #[test]
-    #[ignore = "slow; .ci/full runs it"]
-    fn soak() {
-        let fields = "rss_warm_mib rss_max_mib rss_last_mib drift_percent events_per_s";
-        bench("soak --seconds 0.5 --entities 50 --callers 4 --idle-ms 50", 1, fields);
     }
 
     #[test]

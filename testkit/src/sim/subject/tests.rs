@@ -88,17 +88,13 @@ where
     checked.err().map(|wrong| wrong.what)
 }
 
-/// Cause: the check looked only for the entity's own events. Consequence: the loss of an
-/// acknowledged reminder or delivery went undetected.
+/// The check covers acknowledged reminders and deliveries, not only an entity's own events.
 #[test]
 fn lost_reminder_is_detected() {
     let what = wrong(Remember, (), &[], &EntitySettings::default()).expect("the loss is detected");
     assert!(what.contains("its events are missing from the journal"), "{what}");
 }
 
-/// Cause: a list built from a `HashMap` has a different order each time. Consequence: the
-/// application was reported as giving an impossible reply. Fix: the message shows both replies and
-/// the remedy.
 #[test]
 fn reply_in_different_order_is_explained() {
     let settings = EntitySettings::default();
@@ -107,8 +103,7 @@ fn reply_in_different_order_is_explained() {
     assert!(what.contains("replied [2, 1], decided [1, 2]\nThe elements are the same"), "{what}");
 }
 
-/// Cause: the check required each request to be in the journal once, regardless of the
-/// deduplication window. Consequence: retries beyond that window were reported as violations.
+/// A retry beyond the deduplication window is not a violation.
 #[test]
 fn evicted_request_may_appear_twice() {
     let journal = |at| [record(1, 100, "sim-0"), record(2, 105, "r"), record(3, at, "sim-0")];

@@ -6,7 +6,7 @@ use duractor_journal::Journal;
 use crate::{
     cli::Target,
     entity::{self, Count, Note, Notes},
-    load::{self, Events, Log},
+    load::{self, Events, Log, payload},
     prelude::*,
 };
 
@@ -229,4 +229,23 @@ pub(crate) async fn call(
         });
     }
     join(tasks, window, &latency).await
+}
+
+/// Callers that each send one command at a time.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Asks {
+    pub callers: usize,
+    pub entities: usize,
+    pub seconds: f64,
+    /// Size of the event that each command persists, or `None` for reads.
+    pub bytes: Option<usize>,
+}
+
+impl Asks {
+    /// Activates all entities, then sends commands for the configured time.
+    pub(crate) async fn run(&self, node: &Node) -> Result<Measured> {
+        let entities = entity::activate(node, self.entities).await?;
+        let note = self.bytes.map(|bytes| Note { data: payload(bytes), times: 1 });
+        call(&entities, self.callers, self.seconds, note).await
+    }
 }

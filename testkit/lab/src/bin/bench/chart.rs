@@ -47,13 +47,6 @@ const PICTURES: &[Picture] = &[
         of: append_label,
     },
     Picture {
-        name: "ask",
-        title: "Commands per second",
-        bench: "ask",
-        shape: Shape::Lines(CALLERS, ("asks_per_s", "commands/s")),
-        of: ask_label,
-    },
-    Picture {
         name: "commands",
         title: "Durable writes per second on three nodes",
         bench: "commands",
@@ -74,20 +67,6 @@ const PICTURES: &[Picture] = &[
             ],
         ),
         of: |_| String::new(),
-    },
-    Picture {
-        name: "replay",
-        title: "Event replay throughput",
-        bench: "replay",
-        shape: Shape::Bars("events/s", &[("events_per_s", "")]),
-        of: replay_label,
-    },
-    Picture {
-        name: "recover",
-        title: "Entity recovery throughput",
-        bench: "recover",
-        shape: Shape::Bars("entities/s", &[("entities_per_s", "")]),
-        of: |row| format!("{} events each, {}", row["events_each"], sorted(row)),
     },
     Picture {
         name: "failover",
@@ -123,14 +102,6 @@ fn append_label(row: &Value) -> String {
     }
 }
 
-fn ask_label(row: &Value) -> String {
-    let place = if row["at"] == "owner" { "at the owner" } else { "from another node" };
-    match row["what"].as_str() {
-        None => "1 node, read".into(),
-        Some(what) => format!("{} nodes, {what} {place}", row["nodes"]),
-    }
-}
-
 /// A result that was added for comparison has a label of its own.
 fn commands_label(row: &Value) -> String {
     let text = |field: &str| row[field].as_str().unwrap_or_default();
@@ -143,17 +114,6 @@ fn commands_label(row: &Value) -> String {
         ),
         label => label.to_owned(),
     }
-}
-
-fn replay_label(row: &Value) -> String {
-    let streams = if row["streams"] == "one" { "one stream" } else { "many streams" };
-    let cache = row["cache"].as_str().unwrap_or_default();
-    let place = row["replica"].as_str().map_or(sorted(row), |_| "at a follower");
-    format!("{streams}, {cache}, {place}")
-}
-
-fn sorted(row: &Value) -> &'static str {
-    if row["clustered"] == true { "sorted by entity" } else { "as written" }
 }
 
 /// The results of one run, and the notes that describe its machine and command.

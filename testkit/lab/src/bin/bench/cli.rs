@@ -47,32 +47,18 @@ pub(crate) struct Common {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Benchmark {
     Append(Append),
-    Ask(Ask),
-    Replay(Replay),
-    Recover(Recover),
     Files(Files),
-    Scale(Scale),
     Spawn(Spawn),
-    Backlog(Backlog),
-    Steps(Steps),
     Instructions(Instructions),
-    Open(Open),
-    Soak(Soak),
     Commands(Commands),
     Steady(Steady),
     Broker(Broker),
     Compare(Compare),
     Failover(Failover),
     Handoff(Handoff),
-    Rebalance(Rebalance),
-    Catchup(Catchup),
-    Tier(Tier),
     Idle(Idle),
     Admin(Admin),
     Backup(Backup),
-    Standby(Standby),
-    Project(Project),
-    All(All),
     Chart(Chart),
     /// Takes one measurement in a separate process. Started by the other benchmarks.
     #[command(hide = true, subcommand)]
@@ -270,31 +256,6 @@ pub(crate) struct Broker {
     pub groups: GroupArgs,
 }
 
-/// Tiered history on three nodes: the write rate, the disk space, and reading it all back.
-///
-/// One cluster writes events of 256 bytes without tiering, and another with it; `kept` is the ratio
-/// of their rates. The second then builds a read model from the start, and replaces a node.
-#[derive(Debug, Args)]
-pub(crate) struct Tier {
-    /// The value of `tier.url`, which should be empty storage [default: a directory]
-    #[arg(long)]
-    pub url: Option<String>,
-    /// Total size of the events' payloads, in MB.
-    #[arg(long, default_value_t = 2000)]
-    pub events_mb: u64,
-    /// Disk space for each node's log, in MB.
-    #[arg(long, default_value_t = 200)]
-    pub local_mb: u64,
-    /// Number of concurrent callers on all nodes together.
-    #[arg(long, default_value_t = 256, value_parser = count)]
-    pub callers: usize,
-    /// Number of entities.
-    #[arg(long, default_value_t = 1000, value_parser = count)]
-    pub entities: usize,
-    #[command(flatten)]
-    pub groups: GroupArgs,
-}
-
 /// The distribution of commands over entities.
 #[derive(Debug, Clone, Copy, ValueEnum, serde::Serialize, serde::Deserialize)]
 pub(crate) enum Keys {
@@ -342,8 +303,8 @@ pub(crate) enum During {
 /// Durable commands on three nodes, relative to PostgreSQL as an event store.
 ///
 /// Each caller first inserts one 256-byte event per transaction over its own connection to
-/// `--postgres`. The same number of callers then send commands that persist such an event, as in
-/// `ask --nodes 3`: on the node that runs the entities (`owner`), and on another (`other`).
+/// `--postgres`. The same number of callers then send commands that persist such an event: on the
+/// node that runs the entities (`owner`), and on another (`other`).
 ///
 /// For the same durability, give the server two standbys on this machine with
 /// `synchronous_standby_names = 'ANY 1 (*)'`. `standbys` reports how many are synchronous.
@@ -370,108 +331,6 @@ pub(crate) struct Compare {
     pub groups: GroupArgs,
 }
 
-/// Local reads: commands per second that persist nothing.
-///
-/// Each concurrent caller asks a random entity for its count, waits for the reply, and repeats. All
-/// entities are in memory before the measurement starts. `cpu_us` is the whole process's CPU time
-/// per command.
-///
-/// With `--nodes 3`, each node is a separate process, connected by mutual TLS, and one node runs
-/// all entities. Each result is measured with the callers on that node (`at` is `owner`) and on
-/// another node (`other`), both for reads and for commands that persist an event on a quorum
-/// (`what`).
-#[derive(Debug, Clone, Args)]
-pub(crate) struct Ask {
-    #[command(flatten)]
-    pub cluster: ClusterArgs,
-    /// Number of concurrent callers. Each value produces one result.
-    #[arg(
-        long, alias = "writers", value_delimiter = ',', default_value = "1,16,256",
-        value_parser = count
-    )]
-    pub callers: Vec<usize>,
-    /// Number of entities to send commands to.
-    #[arg(long, default_value_t = 1000, value_parser = count)]
-    pub entities: usize,
-    /// Duration of each measurement, in seconds.
-    #[arg(long, default_value_t = 3.0, value_parser = seconds)]
-    pub seconds: f64,
-}
-
-/// Whether replay reads one stream or many.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Streams {
-    /// One entity has all events.
-    One,
-    /// Many entities with `--stream-events` events each.
-    Many,
-}
-
-/// Replay: events per second read from the journal and decoded.
-///
-/// The log is filled one event at a time, round-robin over all entities, so that each stream's
-/// events are far apart. Once its background work has finished, the whole log is read entity by
-/// entity in random order, `--readers` at a time: `hot` with the files in the page cache, and
-/// `cold` after evicting them and reopening the log. Both are measured before maintenance
-/// (`clustered` false: the log as written) and after it (`clustered` true: events grouped by
-/// entity). `cold_by` names the eviction method, and `disk_read_mib` is the amount then read from
-/// disk. If that is 0 for a cold result, the operating system kept its cache and the result is
-/// invalid. Reading stops after `--seconds`, and the rate then covers the events read so far.
-/// `cpu_us` is the whole process's CPU time per event.
-///
-/// With `--nodes 3`, the log is filled on the leader and read by a follower that keeps replicating:
-/// hot, and cold after evicting its files from the page cache.
-#[derive(Debug, Clone, Args)]
-pub(crate) struct Replay {
-    #[command(flatten)]
-    pub cluster: ClusterArgs,
-    /// Number of events in the log.
-    #[arg(long, default_value_t = 1_000_000, value_parser = count)]
-    pub events: usize,
-    /// Event payload size in bytes.
-    #[arg(long, default_value_t = 256)]
-    pub event_bytes: usize,
-    /// One long stream or many short ones. Defaults to both, in sequence.
-    #[arg(long, value_enum)]
-    pub streams: Option<Streams>,
-    /// Events per stream, with many streams.
-    #[arg(long, default_value_t = 100, value_parser = count)]
-    pub stream_events: usize,
-    /// Number of streams read concurrently, with many streams.
-    #[arg(long, default_value_t = 8, value_parser = count)]
-    pub readers: usize,
-    /// Maximum duration of one read pass, in seconds.
-    #[arg(long, default_value_t = 10.0, value_parser = seconds)]
-    pub seconds: f64,
-    /// For cold results, drop the whole machine's page cache (/proc/sys/vm/drop_caches) if
-    /// permitted, instead of only the log's files (posix_fadvise).
-    #[arg(long)]
-    pub drop_caches: bool,
-}
-
-/// Recovery: entities per second that reach their first reply after a node restart.
-///
-/// The log is filled round-robin with the events of all entities, and a node is started on it. Then
-/// `--callers` concurrent callers ask each entity once for its count, which confirms that all its
-/// events were replayed. The files are in the page cache. This is measured with the log as written
-/// (`clustered` false) and after maintenance (`clustered` true). `start_ms` is the node's startup
-/// time, and `cpu_us` is the whole process's CPU time per entity.
-#[derive(Debug, Clone, Args)]
-pub(crate) struct Recover {
-    /// Number of entities to recover.
-    #[arg(long, default_value_t = 100_000, value_parser = count)]
-    pub entities: usize,
-    /// Events per entity.
-    #[arg(long, default_value_t = 10, value_parser = count)]
-    pub events: usize,
-    /// Event payload size in bytes.
-    #[arg(long, default_value_t = 256)]
-    pub event_bytes: usize,
-    /// Number of concurrent callers.
-    #[arg(long, default_value_t = 256, value_parser = count)]
-    pub callers: usize,
-}
-
 /// Many sealed files: writes per second to new entities, and to stored ones that are not in memory.
 ///
 /// A terabyte has about 4,000 files, which this imitates with small ones that are not merged. `kept`
@@ -486,17 +345,6 @@ pub(crate) struct Files {
     pub entities: usize,
 }
 
-/// Many entities: the duration of each job that visits all of them.
-///
-/// The jobs run in turn on an idle node, without rate limits. A second node joins for the copy and
-/// the scrub. `growth` is the time per entity, relative to that with the first number of entities.
-#[derive(Debug, Clone, Args)]
-pub(crate) struct Scale {
-    /// Numbers of entities, each of which has one small event.
-    #[arg(long, value_delimiter = ',', default_value = "1000000,10000000", value_parser = count)]
-    pub entities: Vec<usize>,
-}
-
 /// Idle entities: activation rate and memory per entity.
 ///
 /// A separate process starts a node, activates 1,000 entities as a warm-up, then activates the rest
@@ -508,19 +356,6 @@ pub(crate) struct Spawn {
     /// Number of entities.
     #[arg(long, default_value_t = 100_000, value_parser = count)]
     pub entities: usize,
-}
-
-/// Pending calls: memory per call while an activity's service is down.
-///
-/// Each of that many entities on one node makes a call, which the service never answers. The node
-/// keeps 2,000 entities in memory, and as many calls come first as a warm-up. `bytes_per_call` is
-/// the growth of resident memory (/proc/self/statm) divided by the number of calls, and `active` is
-/// the number of entities in memory at the end.
-#[derive(Debug, Clone, Args)]
-pub(crate) struct Backlog {
-    /// Number of calls.
-    #[arg(long, default_value_t = 100_000, value_parser = count)]
-    pub calls: usize,
 }
 
 /// Instructions per command, counted by Valgrind's callgrind, which must be installed.
@@ -537,74 +372,6 @@ pub(crate) struct Instructions {
     /// Keep the profiles in this directory, for callgrind_annotate.
     #[arg(long, value_name = "DIR")]
     pub profiles: Option<PathBuf>,
-}
-
-/// Workflows: the cost of one step, by the size of its run.
-///
-/// One run at a time calls an activity that returns at once. `cpu_us` is the process's CPU time per
-/// step, and `cpu_ratio` compares it with that of the first size.
-#[derive(Debug, Clone, Args)]
-pub(crate) struct Steps {
-    /// Numbers of steps that follow one another. Each value produces one result.
-    #[arg(long, value_delimiter = ',', default_value = "100,4000", value_parser = count)]
-    pub sequence: Vec<usize>,
-    /// Numbers of steps that begin at once. Each value produces one result.
-    #[arg(long, value_delimiter = ',', default_value = "100,1000", value_parser = count)]
-    pub fan_out: Vec<usize>,
-    /// Number of steps in all runs of one size.
-    #[arg(long, default_value_t = 12_000, value_parser = count)]
-    pub total: usize,
-}
-
-/// Startup: time and memory needed to open a log, by log size.
-///
-/// For each size, the log is filled in large batches and closed. A separate process then only opens
-/// it: once with the files evicted from the page cache (`cache` cold) and once with them cached
-/// (hot). `open_ms` is the time to open the log, and `rss_mib` is the process's resident memory
-/// (/proc/self/statm) immediately afterwards.
-#[derive(Debug, Clone, Args)]
-pub(crate) struct Open {
-    /// Number of events in the log. Each value produces one pair of results.
-    #[arg(long, value_delimiter = ',', default_value = "100000,1000000", value_parser = count)]
-    pub events: Vec<usize>,
-    /// Event payload size in bytes.
-    #[arg(long, default_value_t = 256)]
-    pub event_bytes: usize,
-    /// Events per entity.
-    #[arg(long, default_value_t = 100, value_parser = count)]
-    pub stream_events: usize,
-    /// See `bench replay --help`.
-    #[arg(long)]
-    pub drop_caches: bool,
-}
-
-/// Memory over time: whether it stays flat while the log grows and entities are passivated and
-/// recovered.
-///
-/// Callers write to random entities out of `--entities`. A tenth of them fit in memory
-/// (`active_limit`), and each is passivated after `--idle-ms` without a command, so entities are
-/// constantly passivated and recovered. Each takes a snapshot every 100 events. Resident memory
-/// (/proc/self/statm) is sampled every second, and the first quarter of the run is the warm-up.
-/// `rss_warm_mib` is the mean of the second quarter, `rss_last_mib` the mean of the last quarter,
-/// `drift_percent` the increase between them, and `rss_max_mib` the highest sample after the
-/// warm-up.
-#[derive(Debug, Clone, Args)]
-pub(crate) struct Soak {
-    /// Duration of the run, in seconds.
-    #[arg(long, default_value_t = 60.0, value_parser = seconds)]
-    pub seconds: f64,
-    /// Number of entities to write to.
-    #[arg(long, default_value_t = 20_000, value_parser = count)]
-    pub entities: usize,
-    /// Number of concurrent callers.
-    #[arg(long, default_value_t = 64, value_parser = count)]
-    pub callers: usize,
-    /// Event payload size in bytes.
-    #[arg(long, default_value_t = 256)]
-    pub event_bytes: usize,
-    /// Idle time after which an entity is passivated, in milliseconds.
-    #[arg(long, default_value_t = 500)]
-    pub idle_ms: u64,
 }
 
 /// Failover: write downtime of a group on three real nodes when its leader dies.
@@ -667,63 +434,6 @@ pub(crate) struct Handoff {
     pub groups: GroupArgs,
 }
 
-/// Rebalancing: how long a cluster takes to spread shards onto a new node, and the cost to
-/// throughput.
-///
-/// Runs three complete nodes, as an application would. On each node, `--callers` callers persist
-/// one event at a time, each with a request id. Once there are `--events` events and no moves are
-/// pending, a fourth node starts and joins. `rebalance_s` is the time from the start of its process
-/// until no moves are pending. `before_per_s`, `meanwhile_per_s` and `after_per_s` are rates of
-/// acknowledged events, and `kept` is the second divided by the first. `worst_ms` is the slowest
-/// call during rebalancing, and `errors` counts calls that did not succeed within 5 s.
-#[derive(Debug, Clone, Args)]
-pub(crate) struct Rebalance {
-    /// Minimum number of events before the node joins.
-    #[arg(long, default_value_t = 1_000_000, value_parser = count)]
-    pub events: usize,
-    /// Concurrent callers on each of the initial nodes.
-    #[arg(long, default_value_t = 64, value_parser = count)]
-    pub callers: usize,
-    /// Number of entities, from which each command picks one at random.
-    #[arg(long, default_value_t = 10_000, value_parser = count)]
-    pub entities: usize,
-    /// Event payload size in bytes.
-    #[arg(long, default_value_t = 256)]
-    pub event_bytes: usize,
-    /// Duration of the rate measurements before and after, in seconds.
-    #[arg(long, default_value_t = 5.0, value_parser = seconds)]
-    pub seconds: f64,
-    #[command(flatten)]
-    pub groups: GroupArgs,
-}
-
-/// Catch-up: how long a lagging node takes to catch up, and the cost to throughput.
-///
-/// One of three real nodes leads all groups, and writers in its process write continuously. First
-/// (`lag` "missed"), another node is killed, misses `--events` events and is restarted. Then (`lag`
-/// "empty"), its disk is wiped and its next incarnation replaces it in all groups. `catch_up_s` is
-/// the time from the start of its process until it has applied what the leader had applied a moment
-/// earlier and is a voter in all groups. `before_per_s` is the rate of acknowledged events with all
-/// nodes up, `meanwhile_per_s` is the rate during catch-up, and `meanwhile_ratio` is the second
-/// divided by the first.
-#[derive(Debug, Clone, Args)]
-pub(crate) struct Catchup {
-    /// Number of events that the node misses.
-    #[arg(long, default_value_t = 1_000_000, value_parser = count)]
-    pub events: usize,
-    /// Number of concurrent writers.
-    #[arg(long, default_value_t = 64, value_parser = count)]
-    pub writers: usize,
-    /// Event payload size in bytes.
-    #[arg(long, default_value_t = 256)]
-    pub event_bytes: usize,
-    /// Duration of the baseline rate measurement, in seconds.
-    #[arg(long, default_value_t = 5.0, value_parser = seconds)]
-    pub seconds: f64,
-    #[command(flatten)]
-    pub groups: GroupArgs,
-}
-
 /// Idle groups: CPU usage of three real nodes without writes.
 ///
 /// `cpu_percent` is the mean usage per node as a percentage of one core. `us_per_group` is one
@@ -779,21 +489,6 @@ pub(crate) struct Admin {
     pub window_seconds: f64,
 }
 
-/// The lag of a standby site, and the time of its promotion.
-///
-/// Each site is one process. The primary measures its maximum rate with 256 callers and random
-/// 256-byte events, and continues at half of that; `load` is the share that the standby applied.
-/// The primary is then killed. `all_written_s` also includes one write to each of the 1,000 entities.
-#[derive(Debug, Clone, Args)]
-pub(crate) struct Standby {
-    /// Number of nodes of each site: 1, or 3 to 7.
-    #[arg(long, default_value_t = 1, value_parser = nodes)]
-    pub nodes: u32,
-    /// How long the lag is sampled, in seconds.
-    #[arg(long, default_value_t = 30.0, value_parser = seconds)]
-    pub seconds: f64,
-}
-
 /// The cost of continuous backup and of encryption, and the speed of a restore.
 ///
 /// Three setups take turns under the same load, in random order: `plain`, `archived` to a directory
@@ -825,83 +520,6 @@ pub(crate) struct Backup {
     pub events: Vec<usize>,
 }
 
-/// One measurement of `project`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Part {
-    /// A rebuild through the PostgreSQL sink against plain batched upserts.
-    Postgres,
-    /// The delay from a commit to the embedded read model.
-    Delay,
-    /// A rare tag and a short time range against a full scan.
-    Query,
-    /// Peak memory while a read model is built.
-    Memory,
-}
-
-/// The read side: event queries and projections, on one node.
-///
-/// `postgres`: a projection upserts one row per stored event. `over_upserts` is its rate, including
-/// the node's start, divided by that of the same statement without Duractor.
-///
-/// `delay`: `max_per_s` is measured without a projection. A node with an embedded read model then
-/// gets half of that rate. `p50_ms` and `p99_ms` run from a command's reply until the read model has
-/// its event, and `from_send_p99_ms` from when it was sent. The commit lies between the two.
-///
-/// `query`: `speedup` is the time of a query for all events divided by that of a query for a tag that
-/// one in 1,000 has. `range_ms` is for a time range with as many events. Both are measured with the
-/// log as written and after maintenance (`clustered`), from the page cache.
-///
-/// `memory`: a separate process builds the embedded read model and queries the tag, from a tenth of
-/// `--events` and from all. `growth` is the second peak divided by the first.
-#[derive(Debug, Clone, Args)]
-pub(crate) struct Project {
-    /// The parts to run, separated by commas. Defaults to all.
-    #[arg(long, value_enum, value_delimiter = ',')]
-    pub parts: Option<Vec<Part>>,
-    /// The database for the part `postgres`, which is skipped without it. The benchmark creates and
-    /// drops schemas whose names start with `duractor_bench_`.
-    #[arg(long, value_name = "URL")]
-    pub postgres: Option<String>,
-    /// Number of events for `postgres`.
-    #[arg(long, default_value_t = 500_000, value_parser = count)]
-    pub postgres_events: usize,
-    /// Number of events for `query` and `memory`.
-    #[arg(long, default_value_t = 5_000_000, value_parser = count)]
-    pub events: usize,
-    /// Number of entities.
-    #[arg(long, default_value_t = 10_000, value_parser = count)]
-    pub entities: usize,
-    /// Event payload size in bytes.
-    #[arg(long, default_value_t = 100)]
-    pub event_bytes: usize,
-    /// Stored events per append.
-    #[arg(long, default_value_t = 1, value_parser = count)]
-    pub batch: usize,
-    /// Also give every stored event a tag of its own.
-    #[arg(long)]
-    pub unique_tags: bool,
-    /// Encrypt the data and compress sealed files.
-    #[arg(long)]
-    pub encrypt: bool,
-    /// Number of concurrent callers for `delay`.
-    #[arg(long, default_value_t = 256, value_parser = count)]
-    pub callers: usize,
-    /// Duration of each of the two loads of `delay`, in seconds.
-    #[arg(long, default_value_t = 10.0, value_parser = seconds)]
-    pub seconds: f64,
-}
-
-/// Runs every benchmark in sequence, with its default sizes.
-///
-/// `open` includes a log of 10 million events, and `soak` takes 5 minutes.
-#[derive(Debug, Clone, Args)]
-pub(crate) struct All {
-    /// Use small sizes and short durations to check that everything runs, in about 30 seconds. The
-    /// results are not meaningful.
-    #[arg(long)]
-    pub quick: bool,
-}
-
 /// Draws an SVG chart for each benchmark found in the input files.
 ///
 /// The files contain the output of `bench .. --record`, from any number of runs. Each run starts
@@ -919,11 +537,8 @@ pub(crate) struct Chart {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Child {
     Spawn { folder: PathBuf, entities: usize },
-    Open { folder: PathBuf },
     Instructions,
     Restore { folder: PathBuf },
-    Project { folder: PathBuf, events: usize, entities: usize, encrypt: u8 },
-    Primary { folder: PathBuf, address: std::net::SocketAddr, nodes: u32, seconds: f64 },
 }
 
 fn count(text: &str) -> Result<usize, String> {

@@ -15,16 +15,12 @@
 //! | `load` | opening and filling a log |
 //! | `entity` | the entity used by the benchmarks, and a node that hosts it |
 //! | `in_process` | nodes and clusters in this process |
-//! | `append`, `ask`, `replay`, `recover`, `files`, `scale`, `spawn`, `backlog`, `steps`, `instructions`, `open`, `soak`, `admin`, `backup`, `standby`, `project/` | one benchmark each |
+//! | `append`, `files`, `spawn`, `instructions`, `admin`, `backup` | one benchmark each |
 //! | `cluster/` | benchmarks on clusters of real processes |
-//! | `all` | runs every benchmark in sequence |
 //! | `draw`, `chart` | charts of the results |
 
 mod admin;
-mod all;
 mod append;
-mod ask;
-mod backlog;
 mod backup;
 mod chart;
 mod cli;
@@ -36,19 +32,11 @@ mod in_process;
 mod instructions;
 mod latency;
 mod load;
-mod open;
 mod prelude;
 mod probe;
-mod project;
-mod recover;
-mod replay;
 mod report;
 mod run;
-mod scale;
-mod soak;
 mod spawn;
-mod standby;
-mod steps;
 mod system;
 mod tool;
 
@@ -88,49 +76,32 @@ async fn measure(cli: &Cli, parent: &Path, dir: &Path) -> Result<ExitCode, Failu
             parent.display()
         );
     }
-    let quick = matches!(&cli.benchmark, Benchmark::All(args) if args.quick);
-    let probe_seconds = if quick { 0.1 } else { cli.common.probe_seconds };
-    let run = Run::new(dir.to_owned(), cli.common.json || cli.common.record, probe_seconds);
+    let run =
+        Run::new(dir.to_owned(), cli.common.json || cli.common.record, cli.common.probe_seconds);
     if cli.common.record {
         run.print_machine()?;
     }
     perform(&run, &cli.benchmark).await.map(|()| ExitCode::SUCCESS)
 }
 
-pub(crate) async fn perform(run: &Run, benchmark: &Benchmark) -> Result<(), Failure> {
+async fn perform(run: &Run, benchmark: &Benchmark) -> Result<(), Failure> {
     match benchmark {
         Benchmark::Append(args) if args.cluster.nodes > 1 && (args.encrypt || args.compress) => {
             Err("--encrypt and --compress work only with one node".into())
         }
         Benchmark::Append(args) if args.cluster.nodes > 1 => cluster::append::run(run, args).await,
         Benchmark::Append(args) => append::run(run, args).await,
-        Benchmark::Ask(args) if args.cluster.nodes > 1 => cluster::ask::run(run, args).await,
-        Benchmark::Ask(args) => ask::run(run, args).await,
-        Benchmark::Replay(args) if args.cluster.nodes > 1 => cluster::replay::run(run, args).await,
-        Benchmark::Replay(args) => replay::run(run, args).await,
-        Benchmark::Scale(args) => scale::run(run, args).await,
         Benchmark::Files(args) => files::run(run, args).await,
-        Benchmark::Recover(args) => recover::run(run, args).await,
         Benchmark::Spawn(args) => spawn::run(run, args).await,
-        Benchmark::Backlog(args) => backlog::run(run, args).await,
-        Benchmark::Steps(args) => steps::run(run, args).await,
         Benchmark::Instructions(args) => instructions::run(run, args).await,
-        Benchmark::Open(args) => open::run(run, args).await,
-        Benchmark::Soak(args) => soak::run(run, args).await,
         Benchmark::Admin(args) => admin::run(run, args).await,
         Benchmark::Backup(args) => backup::run(run, args).await,
-        Benchmark::Standby(args) => standby::run(run, args).await,
-        Benchmark::Project(args) => project::run(run, args).await,
-        Benchmark::All(args) => all::run(run, args).await,
         Benchmark::Commands(args) => cluster::commands::run(run, args).await,
         Benchmark::Steady(args) => cluster::steady::run(run, args).await,
         Benchmark::Broker(args) => cluster::broker::run(run, args).await,
         Benchmark::Compare(args) => cluster::compare::run(run, args).await,
         Benchmark::Failover(args) => cluster::failover::run(run, args).await,
         Benchmark::Handoff(args) => cluster::handoff::run(run, args).await,
-        Benchmark::Rebalance(args) => cluster::rebalance::run(run, args).await,
-        Benchmark::Tier(args) => cluster::tier::run(run, args).await,
-        Benchmark::Catchup(args) => cluster::catchup::run(run, args).await,
         Benchmark::Idle(args) => cluster::idle::run(run, args).await,
         Benchmark::Chart(_) | Benchmark::Child(_) | Benchmark::Node { .. } => Ok(()),
     }
@@ -139,14 +110,7 @@ pub(crate) async fn perform(run: &Run, benchmark: &Benchmark) -> Result<(), Fail
 async fn measure_as_child(child: &Child) -> Result<(), Failure> {
     match child {
         Child::Spawn { folder, entities } => spawn::child(folder, *entities).await,
-        Child::Primary { folder, address, nodes, seconds } => {
-            standby::child(folder, *address, *nodes, *seconds).await
-        }
         Child::Restore { folder } => backup::child(folder).await,
-        Child::Project { folder, events, entities, encrypt } => {
-            project::child(folder, (*events, *entities), *encrypt != 0).await
-        }
         Child::Instructions => instructions::child(),
-        Child::Open { folder } => open::child(folder).await,
     }
 }

@@ -38,7 +38,7 @@ pub(crate) use tokio::{
 };
 
 pub(crate) use crate::{
-    cli::{self, Append, Ask, GroupArgs, Project, Replay},
+    cli::{self, Append, GroupArgs},
     latency::{Latency, Summary},
     report::Row,
     run::{Run, blocking, measure_in_child},

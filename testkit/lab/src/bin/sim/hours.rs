@@ -176,9 +176,7 @@ mod tests {
 
     use super::*;
 
-    /// Cause: the death of a worker process failed the whole run. Consequence: a nightly report was
-    /// lost because one process ran out of memory. Fix: its seeds are recorded as a violation and
-    /// the run continues.
+    /// The seeds of a worker process that dies count as a violation, and the run continues.
     #[test]
     fn failed_worker_processes_are_recorded() {
         let dir = tempfile::tempdir().expect("a directory");

@@ -272,9 +272,6 @@ fn wanted(args: &Args, available: impl Fn(&Bug) -> bool) -> Selection {
 mod tests {
     use super::*;
 
-    /// Cause: bugs that a build cannot plant were skipped silently. Consequence: the summary of
-    /// `--planted all` reported no misses, although most bugs had not been tried. Fix: they are
-    /// listed as skipped, and the program exits with status 1.
     #[test]
     fn unavailable_bugs_are_reported_as_skipped() {
         let args = Args::parse_from(["sim", "--scenario", "log", "--planted", "all"]);

@@ -1,18 +1,21 @@
 //! `compare`: entity commands on three nodes against one insert per transaction in PostgreSQL.
 
 use super::{
-    ask::{OTHER, measure, start_hosts},
-    start::LEADER,
+    node::Order,
+    start::{LEADER, ask, start_gathered},
 };
 use crate::{
-    append::{Window, join},
-    ask::Load,
+    append::{Asks, Window, join},
     cli::Compare,
     in_process,
     load::payload,
     prelude::*,
 };
 
+/// The node whose callers are remote from the entities.
+const OTHER: u32 = 2;
+/// Timeout for starting a node and activating the entities.
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const NODES: u32 = 3;
 const EVENT_BYTES: usize = 256;
 
@@ -33,7 +36,7 @@ pub(crate) async fn run(run: &Run, args: &Compare) -> Result {
         dropped?;
 
         let (entities, seconds) = (args.entities, args.seconds);
-        let load = Load { callers, entities, seconds, bytes: Some(EVENT_BYTES) };
+        let load = Asks { callers, entities, seconds, bytes: Some(EVENT_BYTES) };
         let rate = |calls: &Summary| calls.count as f64 / seconds;
         let row = |name| {
             Row::new(name)
@@ -83,7 +86,7 @@ async fn on_backend(
     run: &Run,
     args: &Compare,
     (schema, count): (&str, u32),
-    load: &Load,
+    load: &Asks,
 ) -> Result<Summary> {
     let mut configs = in_process::configs(&run.new_dir()?, NODES)?;
     configs.truncate(count as usize);
@@ -140,4 +143,25 @@ async fn insert(
         });
     }
     Ok(join(tasks, window, &latency).await?.calls)
+}
+
+/// Starts a cluster whose entities all run on [`LEADER`].
+async fn start_hosts(
+    run: &Run,
+    dir: &Path,
+    (nodes, groups): (u32, &GroupArgs),
+    callers: usize,
+) -> Result<Arc<Cluster>> {
+    let cluster = start_gathered(run, dir, nodes, groups).await?;
+    for node in 1..=nodes {
+        ask::<()>(&cluster, node, &Order::Host { callers }, READY_TIMEOUT).await?;
+    }
+    Ok(cluster)
+}
+
+/// Runs a load's callers on one node.
+async fn measure(run: &Run, cluster: &Cluster, node: u32, load: &Asks) -> Result<Summary> {
+    let (time, order) = (Duration::from_secs_f64(load.seconds), Order::Ask(load.clone()));
+    let work = ask::<Summary>(cluster, node, &order, time + READY_TIMEOUT);
+    run.timed(&format!("{} callers on node {node}", load.callers), time, work).await
 }

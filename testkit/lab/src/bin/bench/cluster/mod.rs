@@ -2,34 +2,28 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `node` | node process: generating load, filling and reading the log |
+//! | `node` | node process: writers and callers |
 //! | `whole` | complete node process: callers that send commands to entities |
 //! | `slow_disk` | complete node process: a disk whose syncs can be delayed |
 //! | `topics` | both processes: the client, source and publisher of `broker` |
 //! | `service` | complete node process: the load and the features of `commands` |
 //! | `start` | parent process: starting a cluster, and requests shared by all benchmarks |
-//! | `flow` | parent process: a continuous load and its rate |
-//! | `append`, `ask`, `commands`, `steady`, `compare`, `replay`, `failover`, `handoff`, `rebalance`, `catchup`, `idle`, `tier`, `broker` | one benchmark each |
+//! | `append`, `commands`, `steady`, `compare`, `failover`, `handoff`, `idle`, `broker` | one benchmark each |
 
 pub(crate) mod append;
-pub(crate) mod ask;
 pub(crate) mod broker;
 pub(crate) mod caller;
-pub(crate) mod catchup;
 pub(crate) mod commands;
 pub(crate) mod compare;
 pub(crate) mod failover;
-mod flow;
 pub(crate) mod handoff;
 pub(crate) mod idle;
 mod node;
-pub(crate) mod rebalance;
-pub(crate) mod replay;
 mod service;
 mod slow_disk;
 mod start;
 pub(crate) mod steady;
-pub(crate) mod tier;
+mod tallies;
 mod topics;
 mod watchers;
 mod whole;

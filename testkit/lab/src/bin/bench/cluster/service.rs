@@ -7,6 +7,7 @@ use duractor_lab::process::{Application, WholeNode};
 use super::{
     caller::{self, Caller},
     slow_disk::Slow,
+    tallies::{NAME, tally, with_tallies},
     topics::{self, IN, OUT},
     watchers::Watchers,
 };
@@ -16,7 +17,6 @@ use crate::{
     latency::Counts,
     load::Payloads,
     prelude::*,
-    project::tallies::{NAME, tally, with_tallies},
 };
 
 /// The role of every node of this benchmark.
@@ -59,8 +59,6 @@ pub(super) enum Order {
     /// Start this many idle watchers.
     Watch(usize),
     EndWatches,
-    /// Resume or pause the read model.
-    Project(bool),
     PausePublisher,
     /// Resume or pause the source.
     Consume(bool),
@@ -176,8 +174,6 @@ impl Application for Service {
                     journal.purger().ok_or("the journal cannot purge")?.purge(Vec::new()).await?;
                 }
                 Order::Watch(count) => self.watchers.start(&node, count).await?,
-                Order::Project(true) => node.node.projections().resume(NAME).await?,
-                Order::Project(false) => node.node.projections().pause(NAME).await?,
                 Order::PausePublisher => node.node.projections().pause(OUT).await?,
                 Order::Consume(true) => node.node.sources().resume(IN).await?,
                 Order::Consume(false) => node.node.sources().pause(IN).await?,

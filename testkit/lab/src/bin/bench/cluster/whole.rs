@@ -27,8 +27,6 @@ pub(crate) enum Order {
     Look,
     /// Stop the callers. Responds with their remaining observations.
     Stop,
-    /// Responds with the number of shards still to be moved, according to the cluster leader.
-    Unbalanced,
 }
 
 /// Callers that each persist one event at a time, with a request id.
@@ -120,10 +118,6 @@ impl Application for Hosted {
     ) -> BoxFuture<'static, Result<Value>> {
         Box::pin(async move {
             let saw = match serde_json::from_value(request)? {
-                Order::Unbalanced => {
-                    let plan = node.cluster.plan().await?;
-                    return Ok((plan.moves.len() + plan.unknown.len()).into());
-                }
                 Order::Start(callers) => {
                     self.start(&node, &callers)?;
                     Observations::default()

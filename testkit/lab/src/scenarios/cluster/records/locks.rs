@@ -152,9 +152,7 @@ impl Locks {
 mod tests {
     use super::*;
 
-    /// Cause: two holders waited for each other. One's session ended, which ended its wait, but the
-    /// other was still notified of the deadlock it had seen. Consequence: the check reported a
-    /// false deadlock. Fix: the cycle still counts.
+    /// A deadlock that a holder saw is still real after the other holder's session has ended.
     #[test]
     fn wait_of_ended_session_stays_in_cycle() {
         let locks = Locks::default();

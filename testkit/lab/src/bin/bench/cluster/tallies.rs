@@ -1,9 +1,11 @@
-//! The embedded read model that the benchmark projects into.
+//! The embedded read model that `commands` projects into.
 
 use duractor_sinks::embedded::Index;
 
-pub(crate) use super::history::NAME;
 use crate::{entity::Notes, prelude::*};
+
+/// The name of the projection.
+pub(crate) const NAME: &str = "bench";
 
 /// The embedded read model's row for one entity.
 #[derive(Default, Serialize, Deserialize)]

@@ -1,4 +1,4 @@
-//! Minimal regression tests for bugs that the consistency simulations found.
+//! The log and the snapshot store keep what they acknowledged, under single faults of the disk.
 
 use std::sync::Arc;
 
@@ -38,9 +38,7 @@ async fn claim(journal: &LogJournal) -> Term {
     journal.claim(id().shard(1)).await.unwrap()
 }
 
-/// Cause: opening created a file but failed to sync the directory. The process died, and the next
-/// one found the file and relied on its name. Consequence: a power failure lost the file and every
-/// acknowledged event in it. Fix: opening always syncs the directory and its parent.
+/// A file whose name a dead process did not sync must survive a later power failure.
 #[test]
 fn open_syncs_names_left_by_dead_process() {
     for n in 1..8 {
@@ -60,9 +58,7 @@ fn open_syncs_names_left_by_dead_process() {
     }
 }
 
-/// Cause: a repeated deletion was acknowledged immediately while the first was still in flight.
-/// Consequence: a crash undid an acknowledged deletion. Fix: a deletion is skipped only if an
-/// earlier one is committed.
+/// A repeated deletion must not be acknowledged while the first is still in flight.
 #[test]
 fn deletion_is_acknowledged_only_when_durable() {
     run_sim(1, async |sim| {
@@ -77,10 +73,7 @@ fn deletion_is_acknowledged_only_when_durable() {
     });
 }
 
-/// Cause: a merge whose directory sync failed left its output under its final name, while the log
-/// continued without it and later merged other neighbors. Consequence: files overlapped and the log
-/// no longer opened. Fix: such a file is removed immediately, and opening selects a contiguous
-/// sequence of files.
+/// A merge whose directory sync fails must not leave a file that overlaps later merges.
 #[test]
 fn failed_merge_leaves_no_file_behind() {
     for n in 1..12 {
@@ -117,8 +110,6 @@ async fn store(sim: &SimEnv) -> Result<Arc<RedbSnapshots>, SnapshotError> {
     RedbSnapshots::open("/data/snapshots.redb", options, sim.env()).await
 }
 
-/// Cause: the store's directory was created, but its parent was not synced. Consequence: a power
-/// failure lost the store. Fix: directories are created durably, as for the log.
 #[test]
 fn snapshot_directory_is_durable() {
     run_sim(1, async |sim| {
@@ -132,9 +123,7 @@ fn snapshot_directory_is_durable() {
     });
 }
 
-/// Cause: a page that was unreadable while the store opened after a crash looked torn, so redb
-/// rolled back to the previous commit. Consequence: one failed read silently undid an acknowledged
-/// save. Fix: a failed read fails the open, which is retried once.
+/// A page that is unreadable after a crash must not make redb roll back an acknowledged save.
 #[test]
 fn failed_read_during_open_loses_nothing() {
     for n in 1..60 {
