@@ -38,6 +38,7 @@ pub async fn begin(config: &str) -> Result<(NodeConfig, TcpStream), Failure> {
 
 /// A server for the parent's requests.
 pub trait Serve: Send + Sync + 'static {
+    /// Handles one request.
     fn perform(self: Arc<Self>, request: Request) -> BoxFuture<'static, Result<Value, Failure>>;
 }
 

@@ -74,8 +74,7 @@ impl Outcome {
 
 /// A test's script with its type erased, so that the simulator is not compiled again for each test.
 /// The future returns the test's error, if any.
-#[doc(hidden)]
-pub type Script<'a> =
+pub(crate) type Script<'a> =
     dyn Fn(World) -> futures_util::future::LocalBoxFuture<'a, Option<String>> + Sync + 'a;
 
 /// The parameters of one run.

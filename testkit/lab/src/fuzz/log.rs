@@ -9,8 +9,7 @@ use duractor_journal::{
     port::Head,
     probe::{Probe, ProbeCut},
 };
-
-use crate::{SimEnv, run_sim};
+use duractor_testkit::{SimEnv, run_sim};
 
 /// Fuzzes a log segment. The input is its frames.
 pub fn log_segment(data: &[u8]) {

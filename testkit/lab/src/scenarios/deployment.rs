@@ -92,7 +92,7 @@ pub(crate) trait Deployment: Site {
         let site = self.clone();
         async move {
             let Some(seed) = seed.filter(|_| !site.is_standalone()) else { return };
-            for _ in 0..splits::split_some(site.clone(), seed, load_ms).await {
+            for _ in 0..split_some(site.clone(), seed, load_ms).await {
                 site.count("splits");
             }
         }

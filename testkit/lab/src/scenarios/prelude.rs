@@ -27,7 +27,7 @@ pub(crate) use duractor_snapshot::{
 pub(crate) use duractor_testkit::{
     __private::{
         client::connect_client,
-        machines::{Boot, LOG, Machines, Process, Site},
+        machines::{Boot, LOG, Machines, Process, Site, shard_map},
         recorder::Recorder,
         report::{Checked, Report, Trace, Violation, violated, watched},
     },
@@ -51,5 +51,5 @@ pub(crate) use super::macros::{commands, handler};
 pub(crate) use crate::scenarios::{
     faults::downtime_ms,
     frames::{Frame, frames, is_log},
-    splits::{self, has_splits},
+    splits::{has_splits, split_some},
 };

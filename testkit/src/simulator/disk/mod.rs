@@ -311,7 +311,8 @@ impl SimDisk {
     }
 
     /// Returns whether a file sync has failed, in which case the disk's users may report failure.
-    pub(crate) fn has_failed(&self) -> bool {
+    #[doc(hidden)]
+    pub fn has_failed(&self) -> bool {
         self.failed_syncs() > 0
     }
 
@@ -321,7 +322,8 @@ impl SimDisk {
     }
 
     /// Returns whether bits were flipped, in which case files may fail verification.
-    pub(crate) fn has_flipped_bits(&self) -> bool {
+    #[doc(hidden)]
+    pub fn has_flipped_bits(&self) -> bool {
         self.state().counts.flipped() > 0
     }
 

@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use crate::simulator::network::{SimNetwork, Stop};
 
 /// The links of one process.
-pub struct SimLinks {
+pub(crate) struct SimLinks {
     net: Arc<SimNetwork>,
     node: NodeId,
     /// Whether the process has ended. Its leftover tasks must not replace its successor's links.
@@ -20,12 +20,12 @@ pub struct SimLinks {
 }
 
 impl SimLinks {
-    pub fn new(net: &Arc<SimNetwork>, node: NodeId) -> Arc<Self> {
+    pub(crate) fn new(net: &Arc<SimNetwork>, node: NodeId) -> Arc<Self> {
         Arc::new(Self { net: net.clone(), node, dead: AtomicBool::new(false) })
     }
 
     /// Closes the links because the process is ending.
-    pub fn stop(&self, how: Stop) {
+    pub(crate) fn stop(&self, how: Stop) {
         if !self.dead.swap(true, Ordering::Relaxed) {
             self.net.stop(self.node, how);
         }

@@ -102,7 +102,8 @@ impl NetConfig {
     }
 
     /// Returns a random loss or duplication rate of up to 8%.
-    pub(crate) fn draw_rate(rng: &mut Rng) -> f64 {
+    #[doc(hidden)]
+    pub fn draw_rate(rng: &mut Rng) -> f64 {
         0.08 * rng.below(100) as f64 / 100.0
     }
 }

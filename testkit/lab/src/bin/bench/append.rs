@@ -5,8 +5,8 @@ use duractor_journal::Journal;
 
 use crate::{
     cli::Target,
-    entity::{self, Count, Note, Notes},
-    load::{self, Events, Log, payload},
+    entity::{self, Note, Notes},
+    load::{self, Events, Log},
     prelude::*,
 };
 
@@ -196,17 +196,17 @@ async fn entities(dir: &Path, args: &Append, writers: usize) -> Result<(usize, M
     let entities = entity::references(&node, count)?;
     entity::ask_each(entities.iter().cloned(), 256, 0, || {}).await?;
     let note = Note { data: load::payload(args.event_bytes), times: args.batch.try_into()? };
-    let measured = call(&entities, writers, args.seconds, Some(note)).await?;
+    let measured = call(&entities, writers, args.seconds, note).await?;
     node.shutdown().await;
     Ok((count, measured))
 }
 
-/// Has each caller send `note`, or else a read, to one random entity after another.
+/// Has each caller send `note` to one random entity after another.
 pub(crate) async fn call(
     entities: &Arc<[EntityRef<Notes>]>,
     callers: usize,
     seconds: f64,
-    note: Option<Note>,
+    note: Note,
 ) -> Result<Measured> {
     let latency = Arc::new(Latency::new()?);
     let window = Window::new(seconds);
@@ -218,10 +218,7 @@ pub(crate) async fn call(
             loop {
                 let entity = &entities[rng.index(entities.len())];
                 let began = Instant::now();
-                match &note {
-                    None => entity.ask(Count).await?,
-                    Some(note) => entity.ask(note.clone()).await?,
-                };
+                entity.ask(note.clone()).await?;
                 if !window.note(&latency, task, began) {
                     return Ok(());
                 }
@@ -237,15 +234,15 @@ pub(crate) struct Asks {
     pub callers: usize,
     pub entities: usize,
     pub seconds: f64,
-    /// Size of the event that each command persists, or `None` for reads.
-    pub bytes: Option<usize>,
+    /// Size of the event that each command persists.
+    pub bytes: usize,
 }
 
 impl Asks {
     /// Activates all entities, then sends commands for the configured time.
     pub(crate) async fn run(&self, node: &Node) -> Result<Measured> {
         let entities = entity::activate(node, self.entities).await?;
-        let note = self.bytes.map(|bytes| Note { data: payload(bytes), times: 1 });
+        let note = Note { data: load::payload(self.bytes), times: 1 };
         call(&entities, self.callers, self.seconds, note).await
     }
 }

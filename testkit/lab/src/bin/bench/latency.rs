@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 /// Number of histograms. Fewer increase lock contention; more use more memory.
@@ -38,7 +38,7 @@ impl Latency {
     /// Removes and returns what was recorded.
     pub(crate) fn take(&self) -> Counts {
         let mut counts = Counts::new();
-        for mut part in self.parts.iter().map(lock) {
+        for mut part in self.parts.iter().map(Mutex::lock) {
             counts.extend(
                 part.iter_recorded().map(|it| (it.value_iterated_to(), it.count_at_value())),
             );

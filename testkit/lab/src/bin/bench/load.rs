@@ -1,11 +1,9 @@
-//! Opening a log in a directory and filling it.
+//! Opening a log in a directory, and the events to write to it.
 
 use duractor_journal::{Journal, Term};
 
 use crate::prelude::*;
 
-/// Maximum uncommitted bytes while filling a log.
-const FILL_BYTES: usize = 16 << 20;
 /// The log has settled once its files are unchanged for `SETTLED_TICKS` of these intervals.
 const SETTLE_TICK: Duration = Duration::from_millis(50);
 const SETTLED_TICKS: u32 = 10;
@@ -102,42 +100,6 @@ impl Payloads {
 /// Returns the ids of entities `0..n` of a kind.
 pub(crate) fn entities(kind: &str, n: usize) -> Result<Vec<EntityId>> {
     (0..n).map(|i| Ok(EntityId::new(kind, &i.to_string())?)).collect()
-}
-
-/// Creates a log in `dir`, and appends `per_entity` events to each entity, one batch at a time in
-/// round-robin order. Closes the log once background maintenance has finished.
-pub(crate) async fn fill(
-    run: &Run,
-    dir: &Path,
-    entities: &[EntityId],
-    per_entity: usize,
-    events: &Events,
-) -> Result {
-    let log = &Log::open(dir).await?;
-    let rounds = per_entity.div_ceil(events.batch);
-    let bar = run.progress("filling the log", Some((rounds * entities.len()) as u64));
-    let batch_bytes = (events.event.payload.len() + 64) * events.batch;
-    let at_once = (FILL_BYTES / batch_bytes).clamp(1, 4096);
-    let batches = (0..rounds).flat_map(|round| {
-        let first = round * events.batch;
-        let batch = events.batch.min(per_entity - first);
-        let events = Events { batch, ..events.clone() };
-        entities.iter().map(move |entity| log.batch(entity, Seq(first as u64), &events))
-    });
-    let appends = stream::iter(batches).map(|batch| log.journal.append(batch)).buffered(at_once);
-    appends.map_ok(|_| bar.inc(1)).try_collect::<()>().await?;
-    bar.finish_and_clear();
-    run.busy("waiting for the log to settle", settle(log)).await;
-    log.journal.shutdown().await;
-    Ok(())
-}
-
-/// Seals all segments of the closed log in `dir`, and merges its files.
-pub(crate) async fn maintain(run: &Run, dir: &Path) -> Result {
-    let log = Log::open(dir).await?;
-    run.busy("maintenance", log.journal.maintain()).await?;
-    log.journal.shutdown().await;
-    Ok(())
 }
 
 /// Waits until background maintenance has finished.

@@ -8,11 +8,11 @@
 //! | `cli` | the command line; its `--help` describes what each benchmark measures |
 //! | `report` | results as a table or as JSON lines |
 //! | `latency` | latency histograms |
-//! | `system` | resident memory, the page cache and file system types |
+//! | `system` | resident memory, CPU time and file system types |
 //! | `probe` | the disk's raw rate of writes with fdatasync |
 //! | `run` | context shared by all benchmarks: directory, report, progress bars and probe |
 //! | `prelude` | the imports that most of the following modules need |
-//! | `load` | opening and filling a log |
+//! | `load` | opening a log, and the events to write |
 //! | `entity` | the entity used by the benchmarks, and a node that hosts it |
 //! | `in_process` | nodes and clusters in this process |
 //! | `append`, `files`, `spawn`, `instructions`, `admin`, `backup` | one benchmark each |

@@ -2,7 +2,7 @@
 
 pub(crate) use std::{
     net::SocketAddr,
-    path::{Path, PathBuf},
+    path::Path,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -12,7 +12,7 @@ pub(crate) use std::{
 
 pub(crate) use bytes::Bytes;
 pub(crate) use duractor::{
-    Change, EntityRef, EntitySettings, EventQuery, EventSourced, Node, NodeBuilder, ProjectionSpec,
+    EntityRef, EntitySettings, EventQuery, EventSourced, Node, NodeBuilder, ProjectionSpec,
     config::{Config, Loader},
     encryption::{Keyring, MasterKey},
     link::dev::free_addresses,
@@ -41,7 +41,7 @@ pub(crate) use crate::{
     cli::{self, Append, GroupArgs},
     latency::{Latency, Summary},
     report::Row,
-    run::{Run, blocking, measure_in_child},
+    run::{Run, measure_in_child},
     system,
     tool::{Failure, Result, finish},
 };

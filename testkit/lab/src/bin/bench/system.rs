@@ -1,13 +1,11 @@
-//! Operating system queries: machine description, resident memory, the page cache and file system
-//! types.
+//! Operating system queries: machine description, resident memory, CPU time and file system types.
 //!
-//! Systems other than Linux report resident memory and CPU time through `ps`. They can neither
-//! report peak memory nor evict files from the page cache.
+//! Systems other than Linux report resident memory and CPU time through `ps`, and cannot report
+//! peak memory.
 
 use std::{
     collections::BTreeMap,
-    fs::{self, File},
-    io,
+    fs, io,
     path::{Path, PathBuf},
     process::{self, Command},
 };
@@ -96,50 +94,9 @@ pub(crate) fn cpu_seconds_of(process: u32) -> io::Result<f64> {
     Ok((ticks[0] + ticks[1]) as f64 / rustix::param::clock_ticks_per_second() as f64)
 }
 
-/// Returns the number of bytes that this process has read from disk.
-pub(crate) fn disk_read_bytes() -> u64 {
-    let io = fs::read_to_string("/proc/self/io").unwrap_or_default();
-    let line = io.lines().find_map(|line| line.strip_prefix("read_bytes: "));
-    line.and_then(|bytes| bytes.parse().ok()).unwrap_or(0)
-}
-
 /// Returns whether `dir` is on tmpfs.
 pub(crate) fn is_memory(dir: &Path) -> bool {
     statfs(dir).is_ok_and(|stat| stat.f_type as u64 == TMPFS)
-}
-
-/// Evicts a directory's files from the page cache and returns the name of the method used.
-pub(crate) fn drop_cache(dir: &Path, whole_machine: bool) -> io::Result<&'static str> {
-    for path in files(dir)? {
-        let file = File::open(path)?;
-        // Dirty pages would not be evicted.
-        file.sync_all()?;
-        evict(&file)?;
-    }
-    if whole_machine && fs::write("/proc/sys/vm/drop_caches", "1").is_ok() {
-        return Ok("drop_caches");
-    }
-    Ok("fadvise")
-}
-
-/// Evicts a file from the page cache.
-#[cfg(target_os = "linux")]
-fn evict(file: &File) -> io::Result<()> {
-    Ok(rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed)?)
-}
-
-/// Eviction is only supported on Linux.
-#[cfg(not(target_os = "linux"))]
-fn evict(_: &File) -> io::Result<()> {
-    Err(io::Error::other("measuring with a cold page cache needs Linux"))
-}
-
-/// Reads a directory's files into the page cache.
-pub(crate) fn fill_cache(dir: &Path) -> io::Result<()> {
-    for path in files(dir)? {
-        io::copy(&mut File::open(path)?, &mut io::sink())?;
-    }
-    Ok(())
 }
 
 /// Returns the total size of a directory's files.

@@ -4,7 +4,6 @@ use std::{error::Error, fs, io, path::Path, process::ExitCode, time::Duration};
 
 use duractor::NodeBuilder;
 use duractor_lab::process::Node;
-use duractor_testkit::Rng;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use tokio::{
     runtime::Runtime,
@@ -84,12 +83,6 @@ pub(crate) fn progress_bar(length: Option<u64>, template: &str) -> ProgressBar {
         bar.set_style(style.progress_chars("=> "));
     }
     bar
-}
-
-pub(crate) fn shuffle<T>(items: &mut [T], rng: &mut Rng) {
-    for i in (1..items.len()).rev() {
-        items.swap(i, rng.index(i + 1));
-    }
 }
 
 /// Waits for all tasks, or for the first one that fails.

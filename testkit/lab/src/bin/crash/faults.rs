@@ -3,7 +3,7 @@
 use duractor_lab::process::{Cut, Proxy};
 use serde::de::DeserializeOwned;
 
-use crate::{prelude::*, tool::shuffle, transfer_order::Order};
+use crate::{prelude::*, transfer_order::Order};
 
 /// Timeout for a replaced node to become a voter in all groups.
 const ADOPT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -152,6 +152,12 @@ async fn start(cluster: &Cluster, nodes: &[u32]) -> Result {
     let started = nodes.iter().map(|node| cluster.restart(*node));
     futures_util::future::try_join_all(started).await?;
     Ok(())
+}
+
+fn shuffle<T>(items: &mut [T], rng: &mut Rng) {
+    for i in (1..items.len()).rev() {
+        items.swap(i, rng.index(i + 1));
+    }
 }
 
 #[cfg(test)]

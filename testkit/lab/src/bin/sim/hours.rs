@@ -193,7 +193,7 @@ mod tests {
             stopped: Arc::default(),
         };
         long_run.work().expect("the run continues until too many processes have failed");
-        let tallies = long_run.tallies.into_inner().expect("not poisoned");
+        let tallies = long_run.tallies.into_inner();
         let found = &tallies[0].1.violations;
         assert_eq!(found.len(), MAX_FAILED_PROCESSES as usize);
         assert_eq!((found[0].0, found[1].0), (0, FIRST_SEEDS));

@@ -12,11 +12,9 @@ mod worker;
 use std::{io::IsTerminal, path::PathBuf, process::ExitCode};
 
 use clap::Parser;
+use duractor_lab::what::{Bug, What};
 
-use self::{
-    run::{Run, header, run},
-    what::{Bug, What},
-};
+use self::run::{Run, header, run};
 
 /// Simulations make many small allocations.
 #[global_allocator]

@@ -70,7 +70,7 @@ use super::{
     rare,
     seed::{run_seed, simulate},
 };
-use crate::scenarios::{prelude::*, splits::split_some};
+use crate::scenarios::prelude::*;
 
 pub use planted::Planted;
 

@@ -3,6 +3,8 @@
 //! A bucket can hold several redundant locations. Each name then ends with `@` and its location's
 //! number.
 
+use std::ops::DerefMut;
+
 use bytes::Bytes;
 use duractor_backup::{
     Location,
@@ -95,7 +97,7 @@ impl Bucket {
     }
 
     /// Returns the objects, which an operator can read and change behind the nodes' backs.
-    pub(crate) fn objects(&self) -> MutexGuard<'_, BTreeMap<String, Bytes>> {
+    pub(crate) fn objects(&self) -> impl DerefMut<Target = BTreeMap<String, Bytes>> {
         self.objects.objects()
     }
 

@@ -11,7 +11,6 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`network`](duractor_testkit::network) | a simulated `Transport` |
 //! | [`history`] | the clients' observations, as plain data |
 //! | [`checks`] | invariant checks on a history and the replicas |
 //! | `faults` | fault injection, for journal-only nodes and complete ones |

@@ -30,7 +30,7 @@ use super::{
     deployment::{Deployment, RECOVERY, simulate_with_marks},
     seed::run_seed,
 };
-use crate::scenarios::{prelude::*, splits};
+use crate::scenarios::prelude::*;
 
 pub use planted::Planted;
 

@@ -5,8 +5,9 @@ use duractor_journal::{
     Head,
     probe::{Probe, ProbeCut, ProbeImage, ProbeStaged},
 };
+use duractor_testkit::Keep;
 
-use crate::{Keep, scenarios::prelude::*};
+use crate::scenarios::prelude::*;
 
 const SHARDS: u16 = 2;
 const ENTITIES: u64 = 12;

@@ -8,7 +8,7 @@ use duractor_journal::disk::{Disk, DiskFile, DiskLock};
 
 use super::Scenario;
 use crate::scenarios::{
-    planting::{bugs, with_bug},
+    planting::{Bug, bugs, with_bug},
     prelude::*,
 };
 

@@ -36,7 +36,7 @@ pub(crate) async fn run(run: &Run, args: &Compare) -> Result {
         dropped?;
 
         let (entities, seconds) = (args.entities, args.seconds);
-        let load = Asks { callers, entities, seconds, bytes: Some(EVENT_BYTES) };
+        let load = Asks { callers, entities, seconds, bytes: EVENT_BYTES };
         let rate = |calls: &Summary| calls.count as f64 / seconds;
         let row = |name| {
             Row::new(name)

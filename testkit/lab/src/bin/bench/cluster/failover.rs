@@ -174,7 +174,7 @@ impl Load {
 
     /// Discards all recorded acknowledgements except each group's latest.
     fn forget(&self) {
-        for mut acked in self.groups.iter().map(lock) {
+        for mut acked in self.groups.iter().map(Mutex::lock) {
             *acked = acked.last().copied().into_iter().collect();
         }
     }

@@ -7,7 +7,7 @@ use duractor_lab::process::{Application, WholeNode};
 use super::{
     caller::{self, Caller},
     slow_disk::Slow,
-    tallies::{NAME, tally, with_tallies},
+    tallies::{tally, with_tallies},
     topics::{self, IN, OUT},
     watchers::Watchers,
 };

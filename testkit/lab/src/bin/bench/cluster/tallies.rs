@@ -5,7 +5,7 @@ use duractor_sinks::embedded::Index;
 use crate::{entity::Notes, prelude::*};
 
 /// The name of the projection.
-pub(crate) const NAME: &str = "bench";
+const NAME: &str = "bench";
 
 /// The embedded read model's row for one entity.
 #[derive(Default, Serialize, Deserialize)]

@@ -28,7 +28,7 @@ pub(super) async fn drill(swarm: &Swarm, mut rng: Rng) -> Checked {
 }
 
 async fn flood(swarm: &Swarm, rng: &mut Rng) -> Checked {
-    let (world, shed) = (swarm.primary(), Lock::<Vec<Entry>>::default());
+    let (world, shed) = (swarm.primary(), Mutex::<Vec<Entry>>::default());
     let caller = world.any_node(rng);
     for id in world.ids() {
         world.place(id).sim().stall(Duration::from_millis(FLOOD_MS));

@@ -166,7 +166,7 @@ impl Operator {
             }
             switched
         };
-        let (began, previous) = (tokio::time::Instant::now(), Lock::<Option<u64>>::default());
+        let (began, previous) = (tokio::time::Instant::now(), Mutex::<Option<u64>>::default());
         let attempt = async || match self.wan.operate(world, world.next_node(), switch).await {
             Err(_) if self.is_left_behind(swarm, world).await => Ok(false),
             Err(error) if began.elapsed() >= PATIENCE / 3 => {
