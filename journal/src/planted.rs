@@ -38,7 +38,7 @@ crate::planted_bugs! {
 
     /// A further deliberate bug. [`Planted`] is exhaustive, so new bugs are added here.
     #[non_exhaustive]
-    enum Defect, set by plant_defect {
+    enum Planted, set by plant {
         /// A discarded tail of the log is assumed never to have been acknowledged.
         TailForgotten,
         /// An early election does not wait until the old leader has stopped serving reads.

@@ -45,11 +45,6 @@ duractor_journal::planted_bugs! {
         PartyCountedTwice,
         /// Load balancing moves leaderships even while rebalancing is paused.
         PauseForgotten,
-    }
-
-    /// A further bug that can be planted. [`Planted`] is exhaustive, so new bugs are added here.
-    #[non_exhaustive]
-    enum Defect, set by plant_defect {
         /// The outbox limit also applies to work that was already accepted.
         OutboxBlocksWork,
         /// Any `cluster.bootstrap_expect` empty nodes that see each other form a cluster.

@@ -4,7 +4,7 @@
 use duractor::{
     NotReady,
     cluster::DrainMode,
-    planted::{Defect, plant_defect},
+    planted::{Planted, plant},
     restore::{RestorePlan, RestoreTarget},
 };
 use duractor_journal::{AppendBatch, EntityId, NewEvent, Timestamp};
@@ -211,10 +211,10 @@ fn full_disk_is_no_working_replica() {
         assert_eq!(claims(&world), [0; 3]);
         assert_eq!(readiness(full), Err(NotReady::DiskFull));
 
-        plant_defect(Some(Defect::FullDiskCounts));
+        plant(Some(Planted::FullDiskCounts));
         world.advance(secs(1)).await;
         let planted = claims(&world);
-        plant_defect(None);
+        plant(None);
         assert_eq!(planted, [1; 3]);
 
         // If all disks are full, most nodes stay ready for reads.

@@ -1,6 +1,6 @@
 //! A cluster node that starts from an old copy of its data directory.
 
-use duractor::planted::{Defect, plant_defect};
+use duractor::planted::{Planted, plant};
 
 use crate::{cluster_world::*, common::*};
 
@@ -186,7 +186,7 @@ mod slow {
     #[ignore = "slow; .ci/full runs it"]
     async fn accepted_old_copy_loses_the_write() {
         let place = roll_back_an_acknowledged_write().await;
-        plant_defect(Some(Defect::OldCopyAccepted));
+        plant(Some(Planted::OldCopyAccepted));
         let clusters = vec![start(&place, 3).await, start(&place, 2).await];
         // The copy of a running node may end in a torn write.
         let is_waiting = |it: &Cluster| !it.groups().group(ShardId(0)).waiting_for.is_empty();
@@ -196,7 +196,7 @@ mod slow {
             .await;
         clusters[1].skip_absent_voters();
         assert_eq!(lead(&clusters).await.2, Seq::ZERO);
-        plant_defect(None);
+        plant(None);
         stop_all(clusters).await;
     }
 

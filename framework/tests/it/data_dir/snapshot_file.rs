@@ -1,6 +1,6 @@
 //! A standalone node whose `snapshots.redb` is missing, older or another node's.
 
-use duractor::planted::{Defect, plant_defect};
+use duractor::planted::{Planted, plant};
 
 use super::*;
 
@@ -85,9 +85,9 @@ async fn older_store_is_refused() {
         NodeError::Snapshots(SnapshotError::Outdated { .. })
     );
 
-    plant_defect(Some(Defect::LostSnapshotsAccepted));
+    plant(Some(Planted::LostSnapshotsAccepted));
     assert_err!(total_in(dir).await, AskError::Quarantined { .. });
-    plant_defect(None);
+    plant(None);
 }
 
 /// Its snapshots would pass for those of this node's entities with the same keys.

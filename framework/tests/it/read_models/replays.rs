@@ -2,7 +2,7 @@
 
 use duractor::{
     FailurePolicy,
-    planted::{Defect, plant_defect},
+    planted::{Planted, plant},
 };
 
 use super::*;
@@ -51,11 +51,11 @@ async fn parked_events_are_live_once_after_resets() {
 
 #[tokio::test(start_paused = true)]
 async fn planted_bug_makes_parked_events_replays() {
-    plant_defect(Some(Defect::ParkedEventsReplayed));
+    plant(Some(Planted::ParkedEventsReplayed));
     let model = Model::default();
     let (_, node) = parked(&model).await;
     reset(&node).await;
-    plant_defect(None);
+    plant(None);
     assert_eq!((model.of("a"), live(&model)), (vec![1, 2, 3], vec![1, 10, 20]));
 }
 

@@ -1,6 +1,6 @@
 //! Erasures name the read models that they do not reach.
 
-use duractor::planted::{Defect, plant_defect};
+use duractor::planted::{Planted, plant};
 
 use super::*;
 
@@ -43,9 +43,9 @@ async fn versions_that_no_longer_run_are_listed_until_they_are_forgotten() {
         let counter = node.entity::<Counter>("other-kind").unwrap();
         counter.ask(Add { by: 1 }).await.unwrap();
         assert!(missed_by(&node, counter.id()).await.is_empty());
-        plant_defect(Some(Defect::RetiredModelsIgnored));
+        plant(Some(Planted::RetiredModelsIgnored));
         assert!(missed(&node, "e").await.is_empty());
-        plant_defect(None);
+        plant(None);
 
         assert_err!(node.projections().forget(NAME, 3).await, ProjectionError::Unknown { .. });
         node.projections().forget(NAME, 2).await.unwrap();

@@ -1,6 +1,6 @@
 //! Events that a projection cannot get: deleted ones, and those at reused positions.
 
-use duractor::planted::{Defect, plant_defect};
+use duractor::planted::{Planted, plant};
 
 use super::*;
 
@@ -28,8 +28,8 @@ async fn restart(
 // delete. Their loss went unreported. The position of deleted events is now recorded.
 #[tokio::test(start_paused = true)]
 async fn deletion_by_a_release_without_the_projection_is_reported() {
-    for (defect, reported) in [(None, (true, 1)), (Some(Defect::DeletionUnrecorded), (false, 0))] {
-        plant_defect(defect);
+    for (defect, reported) in [(None, (true, 1)), (Some(Planted::DeletionUnrecorded), (false, 0))] {
+        plant(defect);
         for model in Model::both() {
             let world = World::new();
             let mut node = deleting(&world).project(model.spec()).start().await.unwrap();
@@ -46,7 +46,7 @@ async fn deletion_by_a_release_without_the_projection_is_reported() {
             finish(node).await;
         }
     }
-    plant_defect(None);
+    plant(None);
 }
 
 #[tokio::test(start_paused = true)]
@@ -140,10 +140,10 @@ async fn slow_rebuild_does_not_ask_for_another_reset() {
 
 #[tokio::test(start_paused = true)]
 async fn planted_bug_skips_the_events_after_a_rollback() {
-    plant_defect(Some(Defect::SinkHistoryUnchecked));
+    plant(Some(Planted::SinkHistoryUnchecked));
     let model = Model::default();
     let _node = rolled_back(&model, 20, false).await;
-    plant_defect(None);
+    plant(None);
     let delivered = model.of("a").iter().filter(|by| **by == 3).count();
     assert!((1..60).contains(&delivered), "{delivered}");
 }

@@ -124,20 +124,12 @@ pub(super) mod inside {
         pub(crate) use duractor_journal::planted::{Planted as Bug, plant};
     }
 
-    pub(crate) mod journal_defect {
-        pub(crate) use duractor_journal::planted::{Defect as Bug, plant_defect as plant};
-    }
-
     pub(crate) mod scrub {
         pub(crate) use duractor_journal::planted::{Scrub as Bug, plant_in_scrub as plant};
     }
 
     pub(crate) mod node {
         pub(crate) use duractor::planted::{Planted as Bug, plant};
-    }
-
-    pub(crate) mod node_defect {
-        pub(crate) use duractor::planted::{Defect as Bug, plant_defect as plant};
     }
 
     pub(crate) mod snapshot {

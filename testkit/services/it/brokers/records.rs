@@ -2,7 +2,7 @@
 
 use duractor::{
     Tenant,
-    planted::{Defect, plant_defect},
+    planted::{Planted, plant},
     workflow::{Flow, Run, Signal, Start, Workflow},
 };
 
@@ -93,7 +93,7 @@ fn restore_takes_the_position_back_with_the_entities() {
 }
 
 /// Sends a record that is stashed with another behind it, and returns the list.
-fn stashed_then_pushed(bug: Option<Defect>) -> Vec<u64> {
+fn stashed_then_pushed(bug: Option<Planted>) -> Vec<u64> {
     let found = Mutex::new(Vec::new());
     let map = |record: &Record| {
         Ok(Some(match record.offset {
@@ -103,7 +103,7 @@ fn stashed_then_pushed(bug: Option<Defect>) -> Vec<u64> {
     };
     let sim = sim_of(move |world| Source::new(world.broker(), IN, map));
     passes(sim.nodes(1), 1, async |world: World| {
-        plant_defect(bug);
+        plant(bug);
         send(&world, "a", [1, 2]);
         world.advance(secs(20)).await;
         world.node(1).unwrap().entity::<List>("a").unwrap().ask(Push(0)).await.unwrap();
@@ -116,7 +116,7 @@ fn stashed_then_pushed(bug: Option<Defect>) -> Vec<u64> {
 #[test]
 fn record_does_not_overtake_one_that_is_stashed() {
     assert_eq!(stashed_then_pushed(None), [0, 1, 2]);
-    assert_ne!(stashed_then_pushed(Some(Defect::RecordOvertakes)), [0, 1, 2]);
+    assert_ne!(stashed_then_pushed(Some(Planted::RecordOvertakes)), [0, 1, 2]);
 }
 
 #[test]

@@ -255,7 +255,7 @@ fn lookup_survives_a_restart_of_its_entity() {
 }
 
 mod slow {
-    use duractor::planted::{Defect, plant_defect};
+    use duractor::planted::{Planted, plant};
 
     use super::*;
 
@@ -269,13 +269,13 @@ mod slow {
     #[ignore = "slow; .ci/full runs it"]
     fn planted_bugs_are_found() {
         for (bug, symptom) in [
-            (Defect::PoisonDelaysOthers, "service:"),
-            (Defect::TellOvertakes, "order:"),
-            (Defect::EndDecidedAtCommit, "timer:"),
-            (Defect::RetryCallsAgain, "a second call"),
+            (Planted::PoisonDelaysOthers, "service:"),
+            (Planted::TellOvertakes, "order:"),
+            (Planted::EndDecidedAtCommit, "timer:"),
+            (Planted::RetryCallsAgain, "a second call"),
         ] {
             let planted = async |world| {
-                plant_defect(Some(bug));
+                plant(Some(bug));
                 script(world).await
             };
             let finds =

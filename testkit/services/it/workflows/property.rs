@@ -328,7 +328,7 @@ fn replayed_run_equals_one_that_never_was() {
 }
 
 mod slow {
-    use duractor::planted::{Defect, plant_defect};
+    use duractor::planted::{Planted, plant};
 
     use super::*;
 
@@ -353,15 +353,15 @@ mod slow {
     #[ignore = "slow; .ci/full runs it"]
     fn planted_bugs_are_found() {
         for (bug, check) in [
-            (Defect::RandomBranch, check as fn(_) -> _),
-            (Defect::SignalsNotCarried, check),
-            (Defect::KeysReseeded, trees::check),
-            (Defect::QueueUnmarked, trees::check),
-            (Defect::OwnedWorkForgotten, trees::check),
+            (Planted::RandomBranch, check as fn(_) -> _),
+            (Planted::SignalsNotCarried, check),
+            (Planted::KeysReseeded, trees::check),
+            (Planted::QueueUnmarked, trees::check),
+            (Planted::OwnedWorkForgotten, trees::check),
         ] {
-            plant_defect(Some(bug));
+            plant(Some(bug));
             let seed = (0..200).find(|seed| check(*seed).is_err());
-            plant_defect(None);
+            plant(None);
             let seed = seed.unwrap_or_else(|| panic!("{bug:?} was not found"));
             assert_eq!(check(seed), Ok(()), "seed {seed} fails without {bug:?} too");
             println!("{bug:?}: found by seed {seed}");

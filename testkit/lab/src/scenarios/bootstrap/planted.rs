@@ -8,11 +8,11 @@ bugs! {
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
     pub enum Planted {
         /// Any `cluster.bootstrap_expect` empty nodes that see each other form a cluster.
-        FormsWithAnyNodes = "forms-with-any-nodes", plants node_defect::FormsWithAnyNodes;
+        FormsWithAnyNodes = "forms-with-any-nodes", plants node::FormsWithAnyNodes;
         /// Node 1 forms a cluster once a majority of the founders are empty.
-        FormsWithMajority = "forms-with-majority", plants node_defect::FormsWithMajority;
+        FormsWithMajority = "forms-with-majority", plants node::FormsWithMajority;
         /// A new cluster starts to serve before the other founders have joined it.
-        FoundersNotAwaited = "founders-not-awaited", plants node_defect::FoundersNotAwaited;
+        FoundersNotAwaited = "founders-not-awaited", plants node::FoundersNotAwaited;
     }
     const ALL: &[Self];
 }

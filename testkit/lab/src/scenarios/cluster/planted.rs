@@ -70,9 +70,9 @@ bugs! {
         /// Leaderships move for load even while balancing is paused.
         PauseForgotten = "pause-forgotten", plants node::PauseForgotten, needs [Pause];
         /// The outbox limit also applies to work that was already accepted.
-        OutboxBlocksWork = "outbox-blocks-work", plants node_defect::OutboxBlocksWork, needs [];
+        OutboxBlocksWork = "outbox-blocks-work", plants node::OutboxBlocksWork, needs [];
         /// A split drops the wakeups of the entities that it moves.
-        SplitLosesWakeups = "split-loses-wakeups", plants node_defect::SplitLosesWakeups, needs [];
+        SplitLosesWakeups = "split-loses-wakeups", plants node::SplitLosesWakeups, needs [];
     }
     const ALL: &[Self];
 }

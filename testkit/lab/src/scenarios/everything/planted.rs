@@ -21,57 +21,57 @@ bugs! {
         /// A standby follows a source that has gone back to an earlier state.
         FollowsRollback = "follows-rollback", plants backup::FollowsRollback;
         /// A cluster accepts a node that started from an old copy of its directory.
-        OldCopyAccepted = "old-copy-accepted", plants node_defect::OldCopyAccepted;
+        OldCopyAccepted = "old-copy-accepted", plants node::OldCopyAccepted;
         /// The archiver reports its health without reading anything back.
         UnreadHealth = "unread-health", plants backup::UnreadHealth;
         /// An erasure completes without the other sites.
         ErasureIgnoresSites = "erasure-ignores-sites", plants backup::ErasureIgnoresSites;
         /// The status counts a full disk as a working replica.
-        FullDiskCounts = "full-disk-counts", plants node_defect::FullDiskCounts;
+        FullDiskCounts = "full-disk-counts", plants node::FullDiskCounts;
         /// A reset marks parked events as replays.
-        ParkedEventsReplayed = "parked-replayed", plants node_defect::ParkedEventsReplayed;
+        ParkedEventsReplayed = "parked-replayed", plants node::ParkedEventsReplayed;
         /// Events are deleted without a record for the projections and queries that lack them.
-        DeletionUnrecorded = "deletion-unrecorded", plants node_defect::DeletionUnrecorded;
+        DeletionUnrecorded = "deletion-unrecorded", plants node::DeletionUnrecorded;
         /// A watcher that is behind skips the deleted events without an error.
-        WatchSkipsDeleted = "watch-skips-deleted", plants node_defect::WatchSkipsDeleted;
+        WatchSkipsDeleted = "watch-skips-deleted", plants node::WatchSkipsDeleted;
         /// Each attempt of a call to an activity has another idempotency key.
-        KeyPerAttempt = "key-per-attempt", plants node_defect::KeyPerAttempt;
+        KeyPerAttempt = "key-per-attempt", plants node::KeyPerAttempt;
         /// A replayed workflow sends a command that its history already has.
-        StepRepeated = "step-repeated", plants node_defect::StepRepeated;
+        StepRepeated = "step-repeated", plants node::StepRepeated;
         /// A command is sent to a singleton actor again although it may have been handled.
-        ActorAskedAgain = "actor-asked-again", plants node_defect::ActorAskedAgain;
+        ActorAskedAgain = "actor-asked-again", plants node::ActorAskedAgain;
         /// A lost fragment of a redundant backup counts as repaired without being written.
         RepairUnwritten = "repair-unwritten", plants backup::RepairUnwritten;
         /// Events leave the disk although their objects were not read back.
         TierUnverified = "tier-unverified", plants backup::TierUnverified;
         /// A copy of a directory removes tiered objects that the original needs.
-        ClaimsIgnored = "claims-ignored", plants journal_defect::ClaimsIgnored;
+        ClaimsIgnored = "claims-ignored", plants journal::ClaimsIgnored;
         /// A shard that was split off in a database does not read its parent's events.
         InheritedEventsMissed = "inherited-missed", plants postgres::InheritedEventsMissed;
         /// One of two nodes continues alone without being in sync.
-        StaleTakesOver = "stale-takes-over", plants node_defect::StaleTakesOver;
+        StaleTakesOver = "stale-takes-over", plants node::StaleTakesOver;
         /// An old copy of a node that was alone does not check the witness.
-        OldClaimAccepted = "old-claim-accepted", plants node_defect::OldClaimAccepted;
+        OldClaimAccepted = "old-claim-accepted", plants node::OldClaimAccepted;
         /// A copy of a directory removes the tiered objects of an original that is stopped.
-        CopyOwnsObjects = "copy-owns-objects", plants journal_defect::CopyOwnsObjects;
+        CopyOwnsObjects = "copy-owns-objects", plants journal::CopyOwnsObjects;
         /// An erasure completes although the tier has the logs from before a restore.
-        UnownedIgnored = "unowned-ignored", plants journal_defect::UnownedIgnored;
+        UnownedIgnored = "unowned-ignored", plants journal::UnownedIgnored;
         /// A node trusts a witness that has gone back to an earlier state.
-        OldRecordAccepted = "old-record-accepted", plants node_defect::OldRecordAccepted;
+        OldRecordAccepted = "old-record-accepted", plants node::OldRecordAccepted;
         /// Two mirrors can be used only together.
         MirrorsNeedBoth = "mirrors-need-both", plants backup::MirrorsNeedBoth;
         /// A shard stays paused although its lease has returned.
-        PauseOutlastsLapse = "pause-outlasts-lapse", plants node_defect::PauseOutlastsLapse;
+        PauseOutlastsLapse = "pause-outlasts-lapse", plants node::PauseOutlastsLapse;
         /// A node takes over however long it was cut off from the witness.
-        SeatNeverExpires = "seat-never-expires", plants node_defect::SeatNeverExpires;
+        SeatNeverExpires = "seat-never-expires", plants node::SeatNeverExpires;
         /// A copy of a stopped node continues its original's backups.
         CopyContinuesBackups = "copy-continues-backups", plants backup::CopyContinuesBackups;
         /// A node shuts down without archiving its last writes.
         StopSkipsArchive = "stop-skips-archive", plants backup::StopSkipsArchive;
         /// A source that reconnects continues one offset too far.
-        RecordSkipped = "record-skipped", plants node_defect::ReconnectSkipsRecord;
+        RecordSkipped = "record-skipped", plants node::ReconnectSkipsRecord;
         /// An entity does not recognize a record that it has executed.
-        RecordRepeated = "record-repeated", plants node_defect::RecordRepeated;
+        RecordRepeated = "record-repeated", plants node::RecordRepeated;
     }
     const ALL: &[Self];
 }

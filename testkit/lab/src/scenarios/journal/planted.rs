@@ -43,14 +43,14 @@ bugs! {
         /// Entries that Raft has purged are treated as deleted events when their segment is sealed.
         PurgeRetained = "purge-retained", plants journal::PurgeRetained, needs [Maintain, Maintain];
         /// A replica votes as usual after discarding a log tail that it may have acknowledged.
-        TailForgotten = "tail-forgotten", plants journal_defect::TailForgotten, needs [DamageTail];
+        TailForgotten = "tail-forgotten", plants journal::TailForgotten, needs [DamageTail];
         /// An election after a closed link does not wait until the old leader stops serving reads.
-        ElectionAtOnce = "election-at-once", plants journal_defect::ElectionAtOnce,
+        ElectionAtOnce = "election-at-once", plants journal::ElectionAtOnce,
             needs [Break; 8];
         /// The winner of such an election does not wait for the old leader's ownership to end.
-        OverlapIgnored = "overlap-ignored", plants journal_defect::OverlapIgnored, needs [Break; 8];
+        OverlapIgnored = "overlap-ignored", plants journal::OverlapIgnored, needs [Break; 8];
         /// A sleeping leader does not wake when its lease runs out.
-        LeaderOversleeps = "leader-oversleeps", plants journal_defect::LeaderOversleeps,
+        LeaderOversleeps = "leader-oversleeps", plants journal::LeaderOversleeps,
             needs [Lull, Lull, Lull, Freeze, Freeze, Freeze];
     }
     const ALL: &[Self];

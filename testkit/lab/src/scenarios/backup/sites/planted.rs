@@ -13,10 +13,10 @@ bugs! {
         /// A primary ignores the promotion of another site.
         NoFencing = "no-fencing", plants backup::NoFencing;
         /// A standby does not copy the wakeup indexes.
-        StandbyLosesWakeups = "standby-loses-wakeups", plants node_defect::StandbyLosesWakeups;
+        StandbyLosesWakeups = "standby-loses-wakeups", plants node::StandbyLosesWakeups;
         /// Of two concurrent writes to a multi-site state, each site keeps the one that arrives
         /// last.
-        LastArrivalWins = "last-arrival-wins", plants node_defect::LastArrivalWins;
+        LastArrivalWins = "last-arrival-wins", plants node::LastArrivalWins;
     }
     const ALL: &[Self];
 }
