@@ -1,7 +1,7 @@
 //! The measurement stages. Each runs in its own process so that memory use is measured in
 //! isolation, prints its results as one line of JSON, and waits to be killed.
 
-use std::{fs, future::Future, net::SocketAddr, path::PathBuf, process, sync::Arc, time::Duration};
+use std::{future::Future, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
@@ -249,15 +249,6 @@ async fn settled() -> Result<u64, Failure> {
 
 /// Returns the resident memory of this process, in bytes.
 fn rss() -> Result<u64, Failure> {
-    let kib = match fs::read_to_string("/proc/self/status") {
-        Ok(status) => status.split_once("VmRSS:").unwrap_or_default().1.to_owned(),
-        // Only Linux has `/proc`, and its containers often lack `ps`.
-        Err(_) => {
-            let id = process::id().to_string();
-            let ps = process::Command::new("ps").args(["-o", "rss=", "-p", &id]).output()?;
-            String::from_utf8(ps.stdout)?
-        }
-    };
-    let kib = kib.split_whitespace().next().ok_or("the resident memory is not reported")?;
-    Ok(kib.parse::<u64>()? * 1024)
+    let stats = memory_stats::memory_stats().ok_or("the resident memory is not reported")?;
+    Ok(stats.physical_mem as u64)
 }

@@ -11,6 +11,7 @@ use std::{
 };
 
 use rustix::fs::{Dev, major, minor, statvfs};
+use sysctl::{Ctl, Sysctl};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The kinds of ids that are unique, of which the last is Amazon's. Hypervisors derive others from a
@@ -21,6 +22,10 @@ const UNIQUE: [&str; 4] = ["naa.", "eui.", "uuid.", "nvme.1d0f-"];
 /// Longhorn have such ids.
 const TGT: &str = "naa.60000000000000000e";
 
+/// The kernel's random id for this boot.
+const BOOT_ID: &str =
+    if cfg!(target_os = "linux") { "kernel.random.boot_id" } else { "kern.bootsessionuuid" };
+
 pub(super) fn of(dir: &Path) -> io::Result<u64> {
     lasting(dir).map_or_else(|| attachment(dir), Ok)
 }
@@ -28,8 +33,7 @@ pub(super) fn of(dir: &Path) -> io::Result<u64> {
 /// Returns a number that changes when the machine reboots, or the volume is attached again.
 pub(super) fn attachment(dir: &Path) -> io::Result<u64> {
     let (number, device) = device(dir)?;
-    let boot = read(Path::new("/proc/sys/kernel/random"), "boot_id");
-    let boot = boot.unwrap_or_else(|| std::process::id().to_string());
+    let boot = Ctl::new(BOOT_ID).and_then(|it| it.value_string()).map_err(io::Error::other)?;
     let sequence = ["diskseq", "../diskseq"].iter().find_map(|it| read(&device, it));
     let name = format!("{boot} {number} {} {}", statvfs(dir)?.f_fsid, sequence.unwrap_or_default());
     Ok(xxh3_64(name.as_bytes()))
@@ -86,6 +90,14 @@ fn is_blank(id: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn boot_has_an_id_on_every_system() {
+        let boot = Ctl::new(BOOT_ID).unwrap().value_string().unwrap();
+        assert_eq!(boot.len(), 36, "{boot:?} is a UUID without padding, which stored hashes cover");
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(attachment(dir.path()).unwrap(), attachment(dir.path()).unwrap());
+    }
 
     #[test]
     fn only_unique_ids_name_a_volume() {

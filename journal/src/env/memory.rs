@@ -1,8 +1,8 @@
-//! The memory of this process and its limit, as Linux reports them.
+//! The memory of this process and its limit.
 //!
-//! Each cgroup above the process has its own limit, and is also charged for tmpfs, the kernel and
-//! other processes. The lowest limit is the process's limit, and the fullest cgroup decides how
-//! much of it is left. Page cache never counts, because the kernel reclaims it.
+//! On Linux, each cgroup above the process has its own limit, and is also charged for tmpfs, the
+//! kernel and other processes. The lowest limit is the process's limit, and the fullest cgroup
+//! decides how much of it is left. Page cache never counts, because the kernel reclaims it.
 
 use std::{
     path::Path,
@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use sysinfo::{MemoryRefreshKind, RefreshKind, System};
 use tokio::time::Instant;
 
 /// How long a reading of the cgroups is used. A container can be resized while it runs.
@@ -66,27 +67,32 @@ impl Memory {
         let own = own_bytes()?;
         let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
         if last.is_none_or(|(at, _)| at.elapsed() >= REREAD_AFTER) {
-            *last = Self::beside(own, read_file).map(|it| (Instant::now(), it)).or(*last);
+            let others = machine_bytes().map(|machine| Self::beside(own, machine, read_file));
+            *last = others.map(|it| (Instant::now(), it)).or(*last);
         }
         last.map(|(_, others)| Self { used: own + others.used, ..others })
     }
 
     /// Returns the limit, and how much of it is in use beside the process's `own` bytes.
-    fn beside(own: u64, file: impl Fn(&str) -> String) -> Option<Self> {
-        let machine = kibibytes(&file("/proc/meminfo"), "MemTotal:").unwrap_or(u64::MAX);
+    fn beside(own: u64, machine: u64, file: impl Fn(&str) -> String) -> Self {
         // Version 1 reports a huge number for a cgroup without a limit.
         let limited = Vec::from_iter(cgroups(&file).into_iter().filter(|it| it.limit < machine));
         let limit = limited.iter().map(|it| it.limit).min().unwrap_or(machine);
         let used = limited.iter().map(|it| it.used.saturating_sub(it.limit - limit)).max();
-        (limit < u64::MAX).then(|| Self { used: used.unwrap_or(0).saturating_sub(own), limit })
+        Self { used: used.unwrap_or(0).saturating_sub(own), limit }
     }
 }
 
-/// Returns the resident memory of this process, without the page cache that it has mapped.
+fn machine_bytes() -> Option<u64> {
+    let ram = RefreshKind::nothing().with_memory(MemoryRefreshKind::nothing().with_ram());
+    Some(System::new_with_specifics(ram).ok()?.total_memory()).filter(|bytes| *bytes > 0)
+}
+
+/// Returns the resident memory of this process, without the page cache that it has mapped. Only
+/// Linux reports that part.
 pub(super) fn own_bytes() -> Option<u64> {
-    let status = read_file("/proc/self/status");
-    let mapped = kibibytes(&status, "RssFile:").unwrap_or(0);
-    Some(kibibytes(&status, "VmRSS:")?.saturating_sub(mapped))
+    let mapped = kibibytes(&read_file("/proc/self/status"), "RssFile:").unwrap_or(0);
+    Some((memory_stats::memory_stats()?.physical_mem as u64).saturating_sub(mapped))
 }
 
 fn read_file(path: &str) -> String {
@@ -114,11 +120,6 @@ fn cgroups(file: impl Fn(&str) -> String) -> Vec<Memory> {
     all.collect()
 }
 
-/// Returns the lowest memory limit of the process's cgroups. `file` returns a file's text.
-pub fn cgroup_limit(file: impl Fn(&str) -> String) -> Option<u64> {
-    cgroups(file).iter().map(|it| it.limit).min()
-}
-
 /// Returns the directories of the process's cgroup and its ancestors, whose limits all apply. In
 /// version 2, the controller is empty.
 pub fn cgroup_dirs(groups: &str, controller: &str) -> Vec<String> {
@@ -136,7 +137,7 @@ pub fn cgroup_dirs(groups: &str, controller: &str) -> Vec<String> {
 }
 
 /// Returns the size on the line that has a label, in bytes.
-pub fn kibibytes(text: &str, label: &str) -> Option<u64> {
+fn kibibytes(text: &str, label: &str) -> Option<u64> {
     let line = text.lines().find_map(|line| line.strip_prefix(label))?;
     line.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
 }
@@ -153,12 +154,12 @@ mod tests {
         let file = |path: &str| {
             let text = match path.strip_prefix("/sys/fs/cgroup/") {
                 Some(name) => files.iter().rfind(|it| it.0 == name).map_or("", |it| it.1),
-                None if path == "/proc/self/cgroup" => groups,
-                None => "MemTotal: 10 kB",
+                None => groups,
             };
             format!("{text}\n")
         };
-        Memory::beside(OWN, file).map(|it| (it.limit, it.used)).unwrap()
+        let Memory { used, limit } = Memory::beside(OWN, MACHINE, file);
+        (limit, used)
     }
 
     #[test]
@@ -201,7 +202,10 @@ mod tests {
     }
 
     #[test]
-    fn limit_is_unknown_without_the_files_of_linux() {
-        assert_eq!(Memory::beside(OWN, |_| String::new()), None);
+    fn production_measures_the_memory_on_every_system() {
+        let process = crate::Env::production().offload;
+        let Memory { used, limit } = process.memory().expect("the default budget is on");
+        assert!(0 < used && used < limit, "{used} of {limit}");
+        assert!(process.own_memory() > Some(0), "a configured budget is on");
     }
 }

@@ -40,7 +40,8 @@ pub(crate) struct Sample {
 impl Sample {
     pub(crate) async fn take(node: &Node, disk: &DiskUse) -> Self {
         let memory = duractor::__private::memory(node);
-        let system = node.env().offload(move || System::read(memory)).await.unwrap_or_default();
+        let system = node.env().offload(move || System::read(memory)).await;
+        let system = system.flatten().unwrap_or_default();
         let fsyncs = node.journal().stats().unwrap_or_default().fsyncs;
         let fsyncs = (fsyncs.count(), fsyncs.total());
         Self { at: Instant::now(), system, disk: disk.available.zip(disk.size), fsyncs }
@@ -51,9 +52,9 @@ impl Sample {
         let (now, then) = (&self.system, &before.system);
         let seconds = self.at.duration_since(before.at).as_secs_f64();
         let added = |now: u64, then: u64| now.saturating_sub(then) as f64;
-        let machine = now.ticks.zip(then.ticks).map(|(a, b)| added(a.0, b.0) / added(a.1, b.1));
+        let machine = now.busy_s.zip(then.busy_s).map(|(a, b)| (a - b) / seconds);
         let own = now.quota_s.zip(then.quota_s).map(|(a, b)| (a - b) / seconds);
-        let cpu = machine.into_iter().chain(own).reduce(f64::max);
+        let cpu = machine.into_iter().chain(own).filter(|it| it.is_finite()).reduce(f64::max);
         let traffic = now.traffic.zip(then.traffic);
         let disk = self.disk.map(|(free, all)| 1.0 - free as f64 / all as f64);
         let syncing = self.fsyncs.1.saturating_sub(before.fsyncs.1).as_micros() as f64;

@@ -1,17 +1,17 @@
-//! The operating system's counters. Except for the open files, they exist only on Linux.
+//! The operating system's counters.
 
 use std::fs;
 
-use duractor_journal::env::memory::{Memory, cgroup_dirs, kibibytes};
-
-/// The ticks per second in `/proc`, which Linux keeps fixed.
-const TICKS_PER_S: f64 = 100.0;
+use duractor_journal::env::memory::{Memory, cgroup_dirs};
+use parking_lot::Mutex;
+use sysinfo::{Networks, Pid, ProcessRefreshKind, ProcessesToUpdate};
+use tokio::time::Instant;
 
 /// The counters at one time. A value is `None` if it is unknown.
-#[derive(Debug, Clone, Copy, Default, PartialEq)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(super) struct System {
-    /// The machine's busy and total CPU ticks.
-    pub(super) ticks: Option<(u64, u64)>,
+    /// The seconds for which the machine's cores have been busy, on average.
+    pub(super) busy_s: Option<f64>,
     /// The process's CPU seconds, divided by the number of cores that it may use.
     pub(super) quota_s: Option<f64>,
     pub(super) memory_share: Option<f64>,
@@ -23,43 +23,35 @@ pub(super) struct System {
 
 impl System {
     /// Reads the counters, given the memory budget's reading. Call this on a thread that may block.
-    pub(super) fn read(budget: Option<Memory>) -> Self {
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let file = |path: &str| fs::read_to_string(path).unwrap_or_default();
-        Self { open_files: open_files(), ..Self::parse(file, cores, budget) }
-    }
-
-    fn parse(file: impl Fn(&str) -> String, cores: usize, budget: Option<Memory>) -> Self {
-        let status = file("/proc/self/status");
-        let resident_bytes = kibibytes(&status, "VmRSS:");
-        let memory = file("/proc/meminfo");
-        let machine = kibibytes(&memory, "MemAvailable:").zip(kibibytes(&memory, "MemTotal:"));
-        let machine = machine.map(|(free, all)| 1.0 - free as f64 / all.max(1) as f64);
-        let groups = file("/proc/self/cgroup");
-        let limits = |controller, names: &[&str]| {
-            let dirs = cgroup_dirs(&groups, controller);
-            let read = |dir: &String| {
-                names.iter().map(|name| file(&format!("{dir}/{name}")) + " ").collect()
-            };
-            dirs.iter().map(read).collect::<Vec<String>>()
+    pub(super) fn read(budget: Option<Memory>) -> Option<Self> {
+        // sysinfo reports the load since its last reading, so this adds it up.
+        static LAST: Mutex<Option<(sysinfo::System, Instant, f64)>> = Mutex::new(None);
+        let mut last = LAST.lock();
+        let (system, at, busy_s) = match &mut *last {
+            Some(last) => last,
+            none => none.insert((sysinfo::System::new().ok()?, Instant::now(), 0.0)),
         };
-        // Without a quota, the first value is `max` or -1. `cores` is a quota in whole cores.
-        let quotas =
-            [limits("", &["cpu.max"]), limits("cpu", &["cpu.cfs_quota_us", "cpu.cfs_period_us"])];
-        let quotas =
-            quotas.iter().flatten().filter_map(|it| numbers(it).zip(numbers(it).skip(1)).next());
-        let quota =
-            quotas.map(|(quota, period)| quota as f64 / period.max(1) as f64).reduce(f64::min);
-        let cores = quota.filter(|it| *it < cores as f64 + 1.0).unwrap_or(cores as f64);
-        let own = budget.map(|it| it.used as f64 / it.limit.max(1) as f64);
-        Self {
-            ticks: machine_ticks(&file("/proc/stat")),
-            quota_s: process_seconds(&file("/proc/self/stat")).map(|it| it / cores),
-            memory_share: machine.into_iter().chain(own).reduce(f64::max),
-            resident_bytes,
-            open_files: None,
-            traffic: traffic(&file("/proc/net/dev")),
-        }
+        system.refresh_cpu_usage();
+        *busy_s += f64::from(system.global_cpu_usage()) / 100.0 * at.elapsed().as_secs_f64();
+        *at = Instant::now();
+
+        let pid = Pid::from_u32(std::process::id());
+        let wanted = ProcessRefreshKind::nothing().without_tasks().with_cpu().with_memory();
+        system.refresh_processes_specifics(ProcessesToUpdate::Some(&[pid]), true, wanted);
+        system.refresh_memory();
+        let process = system.process(pid);
+        let machine = system.used_memory() as f64 / system.total_memory() as f64;
+        let own = budget.map_or(machine, |it| it.used as f64 / it.limit.max(1) as f64);
+        let whole = std::thread::available_parallelism().map_or(1, usize::from);
+        let cores = cores(whole, |path| fs::read_to_string(path).unwrap_or_default());
+        Some(Self {
+            busy_s: Some(*busy_s),
+            quota_s: process.map(|it| it.accumulated_cpu_time() as f64 / 1_000.0 / cores),
+            memory_share: Some(machine.max(own)),
+            resident_bytes: process.map(sysinfo::Process::memory),
+            open_files: open_files(),
+            traffic: traffic(),
+        })
     }
 }
 
@@ -67,30 +59,30 @@ pub(crate) fn open_files() -> Option<u64> {
     Some(fs::read_dir("/dev/fd").ok()?.count() as u64)
 }
 
-fn numbers(text: &str) -> impl Iterator<Item = u64> {
-    text.split_whitespace().filter_map(|word| word.parse().ok())
-}
-
-fn machine_ticks(stat: &str) -> Option<(u64, u64)> {
-    // The fields after the eighth are part of earlier ones. The fourth and fifth are idle time.
-    let ticks: Vec<_> = numbers(stat.lines().next()?).take(8).collect();
-    let all: u64 = ticks.iter().sum();
-    Some((all - ticks.get(3..5)?.iter().sum::<u64>(), all))
-}
-
-fn process_seconds(stat: &str) -> Option<f64> {
-    // The program's name may contain spaces and parentheses.
-    let times = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
-    Some(times.map(|ticks| ticks.parse::<f64>().ok()).sum::<Option<f64>>()? / TICKS_PER_S)
-}
-
-fn traffic(devices: &str) -> Option<(u64, u64)> {
-    let devices = devices.lines().filter_map(|line| line.split_once(':'));
-    let bytes = |(name, counters): (&str, &str)| match name.trim() {
-        "lo" => Some((0, 0)),
-        _ => numbers(counters).next().zip(numbers(counters).nth(8)),
+/// Returns the cores that the process may use. `whole` omits the fraction of a cgroup's quota.
+fn cores(whole: usize, file: impl Fn(&str) -> String) -> f64 {
+    let groups = file("/proc/self/cgroup");
+    let quota = |dir: &str, names: &[&str]| {
+        let text: String = names.iter().map(|name| file(&format!("{dir}/{name}")) + " ").collect();
+        // Without a quota, the first value is `max` or -1.
+        let mut numbers = text.split_whitespace().map(|word| word.parse::<u64>().ok());
+        Some(numbers.next()?? as f64 / numbers.next()??.max(1) as f64)
     };
-    devices.filter_map(bytes).reduce(|a, b| (a.0 + b.0, a.1 + b.1))
+    let versions = [("", &["cpu.max"][..]), ("cpu", &["cpu.cfs_quota_us", "cpu.cfs_period_us"])];
+    let quotas = versions.into_iter().flat_map(|(controller, names)| {
+        cgroup_dirs(&groups, controller).into_iter().filter_map(move |dir| quota(&dir, names))
+    });
+    quotas.reduce(f64::min).filter(|it| *it < whole as f64 + 1.0).unwrap_or(whole as f64)
+}
+
+fn traffic() -> Option<(u64, u64)> {
+    let networks = Networks::new_with_refreshed_list().ok()?;
+    let outer = networks.iter().filter(|(name, _)| !matches!(name.as_str(), "lo" | "lo0"));
+    Some(
+        outer.fold((0, 0), |sum, (_, it)| {
+            (sum.0 + it.total_received(), sum.1 + it.total_transmitted())
+        }),
+    )
 }
 
 #[cfg(test)]
@@ -98,37 +90,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counters_are_read_from_the_files_of_linux() {
-        let file = |path: &str| {
-            match path {
-                "/proc/stat" => "cpu  10 1 5 70 10 1 1 2 9 9\ncpu0 1 1 1 1 1",
-                "/proc/self/stat" => "7 (a) b) S 1 7 7 0 -1 4 5 0 0 0 300 100 9 9 20",
-                "/proc/self/status" => "Name:\ta\nVmRSS:\t     100 kB",
-                "/proc/meminfo" => "MemTotal: 1000 kB\nMemFree: 1 kB\nMemAvailable: 750 kB",
-                "/proc/net/dev" => {
-                    "Inter-| Receive\n  lo: 9 0 0 0 0 0 0 0 9\neth0:20 1 0 0 0 0 0 0 30 1"
-                }
-                _ => "",
-            }
-            .to_owned()
-        };
-        let expected = System {
-            ticks: Some((20, 100)),
-            quota_s: Some(2.0),
-            memory_share: Some(0.25),
-            resident_bytes: Some(102_400),
-            open_files: None,
-            traffic: Some((20, 30)),
-        };
-        let using = |used| Some(Memory { used, limit: 100 });
-        assert_eq!(System::parse(file, 2, using(10)), expected);
-        assert_eq!(System::parse(file, 2, using(50)).memory_share, Some(0.5));
-        assert_eq!(System::parse(|_| String::new(), 2, None), System::default());
+    fn counters_are_known_on_every_system() {
+        let system = System::read(None).unwrap();
+        assert!(system.memory_share.is_some_and(|it| 0.0 < it && it < 1.0), "{system:?}");
+        assert!(system.resident_bytes > Some(0) && system.open_files > Some(0), "{system:?}");
+        assert!(system.quota_s.is_some() && system.traffic.is_some(), "{system:?}");
+        let full = System::read(Some(Memory { used: 100, limit: 100 })).unwrap();
+        assert_eq!(full.memory_share, Some(1.0));
+        assert!(full.busy_s >= system.busy_s, "{system:?} before {full:?}");
     }
 
     #[test]
     fn fractional_quotas_apply_in_both_versions_of_cgroups() {
-        let common = [("/proc/self/stat", "7 (a) S 1 7 7 0 -1 4 5 0 0 0 300 0")];
         let second = [
             ("/proc/self/cgroup", "0::/pod/app"),
             ("/sys/fs/cgroup/pod/app/cpu.max", "max 100000"),
@@ -140,12 +113,10 @@ mod tests {
             ("/sys/fs/cgroup/cpu/cpu.cfs_quota_us", "50000"),
             ("/sys/fs/cgroup/cpu/cpu.cfs_period_us", "100000"),
         ];
-        for (files, quota_s) in [(second, 2.0), (first, 6.0)] {
-            let file = |path: &str| {
-                let found = common.iter().chain(&files).find(|it| it.0 == path);
-                found.map_or(String::new(), |it| it.1.to_owned())
-            };
-            assert_eq!(System::parse(file, 1, None).quota_s, Some(quota_s));
+        for (files, expected) in [(&second[..], 1.5), (&first, 0.5), (&[], 1.0)] {
+            let file =
+                |path: &str| files.iter().find(|it| it.0 == path).map_or("", |it| it.1).to_owned();
+            assert_eq!(cores(1, file), expected);
         }
     }
 }

@@ -203,9 +203,8 @@ fn file_error(path: &Path, error: io::Error) -> DevError {
 
 /// Returns distinct free local addresses for nodes that a test or demo starts, stops and restarts.
 ///
-/// On Linux, the addresses stay free while nothing listens on them, because they are on a loopback
-/// address that only this process uses. On other systems, the OS may assign one to another listener
-/// or an outgoing connection in the meantime.
+/// The ports are below those that the OS assigns, so they stay free while nothing listens on them.
+/// On Linux, they are also on a loopback address that only this process uses.
 ///
 /// # Errors
 ///
@@ -222,12 +221,12 @@ fn free_listener() -> io::Result<TcpListener> {
     const FIRST: u16 = 20_000;
     const PORTS: u16 = 10_000;
     static NEXT_PORT: AtomicU16 = AtomicU16::new(0);
+    // Processes that share 127.0.0.1 start far apart.
+    let start = (process::id().wrapping_mul(997) % u32::from(PORTS)) as u16;
     for _ in 0..PORTS {
-        let port = FIRST + NEXT_PORT.fetch_add(1, Ordering::Relaxed) % PORTS;
+        let port = FIRST + (start + NEXT_PORT.fetch_add(1, Ordering::Relaxed) % PORTS) % PORTS;
         match TcpListener::bind((own_loopback(), port)) {
             Err(error) if error.kind() == ErrorKind::AddrInUse => {}
-            // Some systems have only 127.0.0.1.
-            Err(_) => return TcpListener::bind((Ipv4Addr::LOCALHOST, 0)),
             listening => return listening,
         }
     }
@@ -235,10 +234,11 @@ fn free_listener() -> io::Result<TcpListener> {
 }
 
 /// Returns a loopback address from `127.64.0.0` upwards, derived from the process id, which has at
-/// most 22 bits on Linux.
+/// most 22 bits on Linux. Other systems have only `127.0.0.1`.
 fn own_loopback() -> IpAddr {
     let [_, high, middle, low] = process::id().to_be_bytes();
-    Ipv4Addr::new(127, 64 | (high & 63), middle, low).into()
+    let own = Ipv4Addr::new(127, 64 | (high & 63), middle, low);
+    if cfg!(target_os = "linux") { own } else { Ipv4Addr::LOCALHOST }.into()
 }
 
 #[cfg(test)]
