@@ -19,6 +19,7 @@ use std::{
 };
 
 use aws_lc_rs::digest::{SHA256, digest};
+use data_encoding::HEXLOWER;
 use duractor::{
     Env,
     cluster::ADMIN_AUDIT_FILE,
@@ -148,7 +149,7 @@ fn hash_of(entry: &AuditEntry) -> String {
 }
 
 pub(crate) fn sha256_hex(bytes: &[u8]) -> String {
-    digest(&SHA256, bytes).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(digest(&SHA256, bytes).as_ref())
 }
 
 fn trace(AuditEntry { seq, user, action, reason, outcome, hash, .. }: &AuditEntry) {

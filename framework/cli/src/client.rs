@@ -8,6 +8,7 @@ use axum::{
 };
 use duractor_admin::http;
 use http_body_util::{BodyExt, Limited};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::time::{sleep, timeout};
 
@@ -47,24 +48,20 @@ impl Route {
 
     /// Appends any text as one segment.
     pub(crate) fn segment(self, text: &str) -> Self {
-        Self(format!("{}/{}", self.0, percent_encode(text)))
+        Self(format!("{}/{}", self.0, utf8_percent_encode(text, RESERVED)))
     }
 
     /// Appends a query parameter, if it has a value.
     pub(crate) fn query(self, name: &str, value: Option<impl Display>) -> Self {
         let Some(value) = value else { return self };
         let separator = if self.0.contains('?') { '&' } else { '?' };
-        Self(format!("{}{separator}{name}={}", self.0, percent_encode(&value.to_string())))
+        let value = value.to_string();
+        Self(format!("{}{separator}{name}={}", self.0, utf8_percent_encode(&value, RESERVED)))
     }
 }
 
-fn percent_encode(text: &str) -> String {
-    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    text.bytes().map(encode).collect()
-}
+/// The bytes that are percent-encoded in a URL.
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// A successful response: its JSON text, and the value of that.
 pub(crate) struct Reply<T> {

@@ -2,7 +2,7 @@
 
 use std::{fs, io::Read, path::Path};
 
-use config::{File, FileFormat, Source, Value, ValueKind};
+use toml::{Table, Value};
 
 use super::{
     error::redact,
@@ -52,8 +52,7 @@ fn decode(bytes: Vec<u8>) -> Result<String, String> {
 /// Returns the values of a TOML document by their full names, sorted.
 pub(super) fn parse(text: &str) -> Result<Vec<(String, Raw)>, String> {
     let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
-    let table = File::from_str(&text, FileFormat::Toml).collect();
-    let table = table.map_err(|error| parse_error(&error.to_string(), &text))?;
+    let table = text.parse::<Table>().map_err(|error| parse_error(&error.to_string(), &text))?;
     let mut values = Vec::new();
     for (name, value) in table {
         flatten(name, value, &mut values);
@@ -63,24 +62,25 @@ pub(super) fn parse(text: &str) -> Result<Vec<(String, Raw)>, String> {
 }
 
 fn flatten(name: String, value: Value, into: &mut Vec<(String, Raw)>) {
-    match value.kind {
-        ValueKind::Table(table) if Key::find(&name).is_none() => {
+    match value {
+        Value::Table(table) if Key::find(&name).is_none() => {
             for (key, value) in table {
                 flatten(format!("{name}.{key}"), value, into);
             }
         }
-        kind => into.push((name, to_raw(kind))),
+        value => into.push((name, to_raw(value))),
     }
 }
 
-fn to_raw(kind: ValueKind) -> Raw {
-    match kind {
-        ValueKind::String(text) => Raw::Text(text),
-        ValueKind::Array(each) => Raw::List(each.into_iter().map(|it| to_raw(it.kind)).collect()),
-        ValueKind::Table(_) | ValueKind::Nil => Raw::Table,
-        ValueKind::I64(number) => Raw::Integer(number),
-        ValueKind::Float(number) => Raw::Unquoted(number.to_string()),
-        other => Raw::Unquoted(other.to_string()),
+fn to_raw(value: Value) -> Raw {
+    match value {
+        Value::String(text) => Raw::Text(text),
+        Value::Datetime(time) => Raw::Text(time.to_string()),
+        Value::Array(each) => Raw::List(each.into_iter().map(to_raw).collect()),
+        Value::Table(_) => Raw::Table,
+        Value::Integer(number) => Raw::Integer(number),
+        Value::Float(number) => Raw::Unquoted(number.to_string()),
+        Value::Boolean(switch) => Raw::Unquoted(switch.to_string()),
     }
 }
 

@@ -1,5 +1,7 @@
 //! Finding the key that a misspelled name was meant to be.
 
+use strsim::levenshtein;
+
 use super::keys::{KEYS, Key};
 
 /// Returns the key that is nearest to a name, and its distance in edits. Case and separators are
@@ -15,7 +17,7 @@ pub(super) fn nearest(name: &str) -> Option<(&'static Key, usize)> {
         let pairs = [(name, full.as_str(), 0), (name, short, 1), (in_section, short, 1)];
         // Without its section, a name is short enough to resemble unrelated keys.
         let weighted = |(a, b, missing): (&str, &str, usize)| {
-            let edits = distance(a, b).min(1 + distance(without_unit(a), without_unit(b)));
+            let edits = levenshtein(a, b).min(1 + levenshtein(without_unit(a), without_unit(b)));
             edits * (1 + missing) + missing
         };
         pairs.into_iter().map(weighted).min().unwrap_or(usize::MAX)
@@ -26,19 +28,4 @@ pub(super) fn nearest(name: &str) -> Option<(&'static Key, usize)> {
 fn without_unit(name: &str) -> &str {
     let units = ["_ms", "_s", "_secs", "_seconds", "_bytes", "_size", "_percent"];
     units.iter().find_map(|unit| name.strip_suffix(unit)).unwrap_or(name)
-}
-
-/// Returns the Levenshtein distance between two strings.
-fn distance(a: &str, b: &str) -> usize {
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.bytes().enumerate() {
-        let mut corner = i;
-        row[0] = i + 1;
-        for (j, y) in b.bytes().enumerate() {
-            let next = (corner + usize::from(x != y)).min(row[j] + 1).min(row[j + 1] + 1);
-            corner = row[j + 1];
-            row[j + 1] = next;
-        }
-    }
-    row[b.len()]
 }

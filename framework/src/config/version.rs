@@ -1,6 +1,8 @@
 //! Parsing and ordering of application versions such as `1.4.0` or `2.0.0-rc.1`.
 
-use std::{cmp::Ordering, fmt, str::FromStr};
+use std::{fmt, str::FromStr};
+
+use semver::BuildMetadata;
 
 /// A semantic version: `MAJOR.MINOR.PATCH`, optionally followed by `-PRERELEASE` and `+BUILD`.
 /// Build metadata does not affect the order, and a prerelease sorts before its release.
@@ -16,73 +18,28 @@ use std::{cmp::Ordering, fmt, str::FromStr};
 /// assert!(version("2.0").is_err());
 /// # Ok::<(), String>(())
 /// ```
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Version {
-    numbers: [u64; 3],
-    prerelease: Vec<Part>,
-}
-
-/// A dot-separated prerelease identifier. Numbers sort before text.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Part {
-    Number(u64),
-    Text(String),
-}
+pub struct Version(semver::Version);
 
 impl FromStr for Version {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let invalid = || format!("{text:?} is not a version such as 1.4.0 or 2.0.0-rc.1");
-        let (rest, build) = text.split_once('+').map_or((text, None), |(a, b)| (a, Some(b)));
-        let (core, prerelease) = rest.split_once('-').map_or((rest, None), |(a, b)| (a, Some(b)));
-        let fits = |part: &str| {
-            !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
-        };
-        if ![build, prerelease].into_iter().flatten().all(|text| text.split('.').all(fits)) {
-            return Err(invalid());
+        // semver refuses leading zeros, as in 2026.01.5, and compares build metadata.
+        let number = |part: &str| part.parse::<u64>().map_or(part.to_owned(), |it| it.to_string());
+        let numbers = |parts: &str| Vec::from_iter(parts.split('.').map(number)).join(".");
+        let (version, build) = text.split_at(text.find('+').unwrap_or(text.len()));
+        let plain = Vec::from_iter(version.splitn(2, '-').map(numbers)).join("-") + build;
+        match plain.parse() {
+            Ok(version) => Ok(Self(semver::Version { build: BuildMetadata::EMPTY, ..version })),
+            Err(_) => Err(format!("{text:?} is not a version such as 1.4.0 or 2.0.0-rc.1")),
         }
-        let numbers: Option<Vec<u64>> = core.split('.').map(number).collect();
-        let numbers = numbers.and_then(|n| n.try_into().ok()).ok_or_else(invalid)?;
-        let parts = prerelease.into_iter().flat_map(|text| text.split('.'));
-        let part = |text| number(text).map_or_else(|| Part::Text(text.to_owned()), Part::Number);
-        Ok(Self { numbers, prerelease: parts.map(part).collect() })
-    }
-}
-
-fn number(text: &str) -> Option<u64> {
-    let digits = !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
-    if digits { text.parse().ok() } else { None }
-}
-
-impl Ord for Version {
-    fn cmp(&self, other: &Self) -> Ordering {
-        let released = |version: &Self| version.prerelease.is_empty();
-        self.numbers
-            .cmp(&other.numbers)
-            .then(released(self).cmp(&released(other)))
-            .then_with(|| self.prerelease.cmp(&other.prerelease))
-    }
-}
-
-impl PartialOrd for Version {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
     }
 }
 
 impl fmt::Display for Version {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [major, minor, patch] = self.numbers;
-        write!(f, "{major}.{minor}.{patch}")?;
-        for (n, part) in self.prerelease.iter().enumerate() {
-            f.write_str(if n == 0 { "-" } else { "." })?;
-            match part {
-                Part::Number(number) => write!(f, "{number}")?,
-                Part::Text(text) => f.write_str(text)?,
-            }
-        }
-        Ok(())
+        self.0.fmt(f)
     }
 }
 
@@ -115,6 +72,7 @@ mod tests {
         }
         let one = |text: &str| text.parse::<Version>();
         assert_eq!(one("1.0.0+a.1"), one("1.0.0+b"), "build metadata is ignored");
+        assert_eq!(one("2026.01.05-rc.01+007").unwrap().to_string(), "2026.1.5-rc.1");
         for bad in [
             "",
             "1",

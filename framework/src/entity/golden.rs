@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeSet, fmt::Write as _};
 
+use data_encoding::HEXLOWER_PERMISSIVE;
 use serde::Serialize;
 
 use crate::{
@@ -379,10 +380,7 @@ fn encodings<E: Event>(events: &[E]) -> Result<String, String> {
 /// Encodes bytes as hexadecimal, two digits per byte.
 #[must_use]
 pub fn to_hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    HEXLOWER_PERMISSIVE.encode(bytes)
 }
 
 /// Decodes the output of [`to_hex`].
@@ -391,12 +389,6 @@ pub fn to_hex(bytes: &[u8]) -> String {
 ///
 /// Returns an error if `hex` is not valid hexadecimal.
 pub fn from_hex(hex: &str) -> Result<Vec<u8>, String> {
-    let wrong = || format!("\"{hex}\" is not valid hexadecimal");
-    if !hex.len().is_multiple_of(2) || !hex.is_ascii() {
-        return Err(wrong());
-    }
-    (0..hex.len())
-        .step_by(2)
-        .map(|at| u8::from_str_radix(&hex[at..at + 2], 16).map_err(|_| wrong()))
-        .collect()
+    let bytes = HEXLOWER_PERMISSIVE.decode(hex.as_bytes());
+    bytes.map_err(|_| format!("\"{hex}\" is not valid hexadecimal"))
 }

@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, fmt};
 
 use aws_lc_rs::hmac;
 use base64::{Engine, engine::general_purpose as engines};
+use data_encoding::HEXLOWER_PERMISSIVE;
 use zeroize::Zeroizing;
 
 use super::{
@@ -91,8 +92,7 @@ impl MasterKey {
     /// Returns the key itself as 64 hexadecimal digits, for a key file.
     #[must_use]
     pub fn expose_hex(&self) -> String {
-        let digits = self.bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-        digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
+        HEXLOWER_PERMISSIVE.encode(&self.bytes[..])
     }
 
     fn new(bytes: Zeroizing<[u8; KEY_BYTES]>) -> Self {
@@ -162,8 +162,7 @@ fn text(contents: &[u8]) -> Option<Zeroizing<String>> {
 fn decode(word: &str) -> Option<Zeroizing<Vec<u8>>> {
     let hex = word.strip_prefix("0x").unwrap_or(word);
     if hex.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        let byte = |at: usize| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
-        return (0..hex.len()).step_by(2).map(byte).collect::<Option<_>>().map(Zeroizing::new);
+        return HEXLOWER_PERMISSIVE.decode(hex.as_bytes()).ok().map(Zeroizing::new);
     }
     let word = word.trim_end_matches('=');
     let decoded = engines::STANDARD_NO_PAD.decode(word);

@@ -130,7 +130,6 @@ fn golden_envelope_opens() {
     let hex = "444b4531c391c70e1bfe2b2d142451ac64d86230686f679c99d284f3bdfa7fcb5493c56d\
                ec9f856ec5c3784bf3367578135a0b22dacc68aaec29224ff0c128f04c8639f711841226\
                b0a37c4f29a96fc3030dd3e822f99bd45a001c8387fe07157ab3b94ce1c24e8002eb8e3f";
-    let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
-    let envelope: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect();
+    let envelope = data_encoding::HEXLOWER.decode(hex.as_bytes()).unwrap();
     assert_eq!(keyring(key()).open(b"name", &envelope).unwrap(), b"text");
 }

@@ -8,6 +8,7 @@ use std::{
 
 use aws_lc_rs::digest::{SHA256, digest};
 use clap::{Args, Subcommand};
+use data_encoding::HEXLOWER;
 use duractor::{
     Env, NodeId,
     link::dev::{Authority, AuthorityError, Holder},
@@ -21,7 +22,7 @@ use crate::{
     connection::parse_duration,
     failure::{Exit, Failure, Result},
     output::Output,
-    text::{duration, hex, list, optional, time},
+    text::{duration, list, optional, time},
 };
 
 #[derive(Subcommand)]
@@ -208,7 +209,7 @@ fn describe_one(path: &Path, der: &[u8]) -> Option<Described> {
         names: names.collect(),
         not_before_ms: ms(certificate.validity().not_before),
         not_after_ms: ms(certificate.validity().not_after),
-        fingerprint: hex(digest(&SHA256, der).as_ref()),
+        fingerprint: HEXLOWER.encode(digest(&SHA256, der).as_ref()),
         users_file_entry: None,
     })
 }

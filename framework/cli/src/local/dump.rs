@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, path::PathBuf};
 
 use clap::Args;
+use data_encoding::HEXLOWER;
 use duractor::{EntityId, ShardId, StoredSchemas, Tenant};
 use duractor_journal::{EventRecord, JournalError, LogReader};
 use serde::Serialize;
@@ -15,7 +16,7 @@ use super::{
 use crate::{
     failure::{Exit, Result, problems},
     output::Output,
-    text::{count, hex},
+    text::count,
 };
 
 /// The prefix of the framework's own kinds and events.
@@ -158,7 +159,7 @@ fn line<'a>(
         request_id: record.request.as_ref().map(|request| request.id.as_str()),
         tags: &event.tags,
         metadata: &event.metadata,
-        payload_hex: payload.is_none().then(|| hex(&event.payload)),
+        payload_hex: payload.is_none().then(|| HEXLOWER.encode(&event.payload)),
         payload,
         unconfirmed: false,
     }

@@ -2,6 +2,7 @@
 
 use aws_lc_rs::digest::{SHA256, digest};
 use clap::{Args, ValueEnum};
+use data_encoding::HEXLOWER;
 use duractor::Tenant;
 use serde::Serialize;
 use serde_json::json;
@@ -9,7 +10,7 @@ use serde_json::json;
 use crate::{
     failure::{Exit, Result},
     output::Output,
-    text::{escape, escape_json, hex, name},
+    text::{escape, escape_json, name},
 };
 
 #[derive(Args)]
@@ -64,8 +65,9 @@ impl NewUser {
         let mut random = [0; 32];
         aws_lc_rs::rand::fill(&mut random)
             .map_err(|_| Exit::Failed.because("the system has no source of randomness"))?;
-        let token = hex(&random);
-        let entry = self.entry("token_sha256", &hex(digest(&SHA256, token.as_bytes()).as_ref()));
+        let token = HEXLOWER.encode(&random);
+        let entry = self
+            .entry("token_sha256", &HEXLOWER.encode(digest(&SHA256, token.as_bytes()).as_ref()));
         out.result(&json!({ "token": token, "users_file_entry": entry }), |_| {
             out.note(format!("The token of {}, which is not stored anywhere: {token}", self.name));
             out.lines(&format!("\n{entry}"));

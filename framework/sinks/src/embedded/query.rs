@@ -9,6 +9,7 @@ use std::{
     str::FromStr,
 };
 
+use data_encoding::HEXLOWER_PERMISSIVE;
 use duractor::{EntityId, Timestamp};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use xxhash_rust::xxh3::xxh3_64;
@@ -114,7 +115,7 @@ pub struct PageCursor(Vec<u8>);
 
 impl fmt::Display for PageCursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        HEXLOWER_PERMISSIVE.encode_write(&self.0, f)
     }
 }
 
@@ -125,12 +126,7 @@ impl FromStr for PageCursor {
         if text.len() > MAX_CURSOR_BYTES {
             return Err(ReadError::InvalidCursor);
         }
-        let digit = |byte: &u8| char::from(*byte).to_digit(16);
-        let bytes = text.as_bytes().chunks(2).map(|pair| match pair {
-            [high, low] => u8::try_from(digit(high)? << 4 | digit(low)?).ok(),
-            _ => None,
-        });
-        bytes.collect::<Option<_>>().map(Self).ok_or(ReadError::InvalidCursor)
+        HEXLOWER_PERMISSIVE.decode(text.as_bytes()).map(Self).map_err(|_| ReadError::InvalidCursor)
     }
 }
 

@@ -4,6 +4,7 @@
 //! entity's key comes last, and so needs no encoding.
 
 use duractor::{EntityId, ShardId};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 /// Builds the keys of one cache.
 #[derive(Debug, Clone)]
@@ -49,11 +50,8 @@ impl Keys {
 }
 
 fn encode(text: &str) -> String {
-    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"-_.".contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    text.bytes().map(encode).collect()
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
+    utf8_percent_encode(text, RESERVED).to_string()
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! SHA-256 fingerprints of certificates.
 
 use aws_lc_rs::digest::{SHA256, digest};
+use data_encoding::HEXLOWER;
 use rustls::pki_types::CertificateDer;
 
 /// The group orders of the curves P-256, P-384 and P-521.
@@ -17,7 +18,7 @@ const SEQUENCE: u8 = 0x30;
 
 /// Returns a certificate's fingerprint in lower-case hexadecimal.
 pub(crate) fn fingerprint(der: &[u8]) -> String {
-    digest(&SHA256, der).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(digest(&SHA256, der).as_ref())
 }
 
 /// Returns the fingerprints under which a certificate may have been issued.
@@ -49,9 +50,8 @@ fn subtract(order: &str, s: &[u8]) -> Option<Vec<u8>> {
     let mut digits = s.iter().rev();
     let mut borrow = 0;
     let mut result = Vec::new();
-    for at in (0..order.len()).step_by(2).rev() {
-        let digit = i16::from_str_radix(&order[at..at + 2], 16).ok()?;
-        let difference = digit - i16::from(*digits.next().unwrap_or(&0)) - borrow;
+    for digit in HEXLOWER.decode(order.as_bytes()).ok()?.into_iter().rev() {
+        let difference = i16::from(digit) - i16::from(*digits.next().unwrap_or(&0)) - borrow;
         borrow = i16::from(difference < 0);
         result.push(difference as u8);
     }

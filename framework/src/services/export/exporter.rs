@@ -7,13 +7,14 @@ use std::{
 };
 
 use bytes::Bytes;
+use data_encoding::HEXLOWER;
 use duractor_journal::{EntityId, ShardId, Tenant, Timestamp, id::check_kind};
 use futures_util::{StreamExt, stream, stream::BoxStream};
 
 use super::{
     Transfers,
     input::MAX_LINE_BYTES,
-    line::{Exported, FORMAT, Marker, to_hex},
+    line::{Exported, FORMAT, Marker},
     read::WHOLE,
     wire::{Filter, Item, Piece, Query, ask, decode, malformed},
 };
@@ -238,14 +239,14 @@ fn format(
         let shape = schemas.event_shape(kind, &event.name, version);
         line.name = Some(&event.name);
         line.payload = shape.and_then(|shape| shape.fields_to_json(&item.bytes)).ok();
-        line.payload_hex = Some(to_hex(&item.bytes));
+        line.payload_hex = Some(HEXLOWER.encode(&item.bytes));
         (line.tags, line.metadata) = (Some(&event.tags[..]), Some(&event.metadata));
         line.request_id = event.request.as_ref().map(|(id, _)| id.as_str());
-        line.reply_hex = event.request.as_ref().map(|(_, reply)| to_hex(reply));
+        line.reply_hex = event.request.as_ref().map(|(_, reply)| HEXLOWER.encode(reply));
     } else {
         (line.seq, line.deleted_to) = (item.seq.plus(item.ahead).0, Some(item.seq.0));
         line.state = schemas.state_json(&item.to_snapshot(entity)).ok();
-        line.snapshot_hex = Some(to_hex(&item.bytes));
+        line.snapshot_hex = Some(HEXLOWER.encode(&item.bytes));
     }
     let start = out.len();
     for _ in 0..2 {

@@ -1,8 +1,10 @@
 //! The fuzz target for the files of an import.
 
+use data_encoding::HEXLOWER;
+
 use super::{
     input::{Lines, Next},
-    line::{Line, Parsed, parse, to_hex},
+    line::{Line, Parsed, parse},
 };
 
 /// Reads a file and parses its lines. Returns whether it has lines, and all of them are valid.
@@ -31,7 +33,9 @@ fn line(text: &str) -> Result<(), String> {
             let Line { entity, fields, .. } = *line;
             assert_eq!(entity.to_string().parse().as_ref(), Ok(&entity));
             let bytes = fields.payload_bytes()?.or(fields.snapshot_bytes()?);
-            assert!(text.to_ascii_lowercase().contains(&to_hex(&bytes.unwrap_or_default())));
+            assert!(
+                text.to_ascii_lowercase().contains(&HEXLOWER.encode(&bytes.unwrap_or_default()))
+            );
             fields.at_ms()?;
             fields.version()?;
             fields.tags()?;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use chrono::{DateTime, FixedOffset};
+use data_encoding::HEXLOWER_PERMISSIVE;
 use duractor_journal::{EntityId, RequestId, Tenant};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, value::RawValue};
@@ -229,26 +230,12 @@ fn number(
     number.map(Some).ok_or_else(|| wrong(name, &format!("an integer from {min} to {max}"), value))
 }
 
-pub(super) fn to_hex(bytes: &[u8]) -> String {
-    let digit = |nibble: u8| char::from(b"0123456789abcdef"[usize::from(nibble)]);
-    let mut hex = String::with_capacity(2 * bytes.len());
-    for byte in bytes {
-        hex.push(digit(byte >> 4));
-        hex.push(digit(byte & 15));
-    }
-    hex
-}
-
 fn from_hex(value: Option<&RawValue>, name: &str) -> Result<Option<Vec<u8>>, String> {
     const WHAT: &str = "a string of pairs of hexadecimal digits";
     let (Some(value), Some(text)) = (value, typed::<&str>(value, name, WHAT)?) else {
         return Ok(None);
     };
-    let digit = |byte: u8| char::from(byte).to_digit(16);
-    let (pairs, rest) = text.as_bytes().as_chunks::<2>();
-    let bytes = pairs.iter().map(|[high, low]| Some(((digit(*high)? << 4) | digit(*low)?) as u8));
-    let bytes = bytes.collect::<Option<Vec<u8>>>().filter(|_| rest.is_empty());
-    bytes.map(Some).ok_or_else(|| wrong(name, WHAT, value))
+    HEXLOWER_PERMISSIVE.decode(text.as_bytes()).map(Some).map_err(|_| wrong(name, WHAT, value))
 }
 
 /// The fields that are read only once the line is sorted.

@@ -83,18 +83,7 @@ fn split_server(server: &str) -> Option<(&str, &str)> {
 
 /// Decodes `%XX`. Any other `%` stands for itself, and so does `+`.
 fn decode(text: &str) -> Vec<u8> {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
-    for part in parts {
-        let digits = part.get(..2).filter(|it| it.bytes().all(|digit| digit.is_ascii_hexdigit()));
-        let (byte, rest) = match digits.and_then(|it| u8::from_str_radix(it, 16).ok()) {
-            Some(byte) => (byte, &part[2..]),
-            None => (b'%', part),
-        };
-        bytes.push(byte);
-        bytes.extend(rest.as_bytes());
-    }
-    bytes
+    percent_encoding::percent_decode_str(text).collect()
 }
 
 /// Splits `name=value name='quoted value'`, in which a backslash escapes the next character.

@@ -416,8 +416,7 @@ mod tests {
     /// These bytes are on users' disks. Never change the expected value.
     #[test]
     fn batch_matches_golden_bytes() {
-        let hex: String =
-            encode_batch(&sample())[HEADER_BYTES..].iter().map(|b| format!("{b:02x}")).collect();
+        let hex = data_encoding::HEXLOWER.encode(&encode_batch(&sample())[HEADER_BYTES..]);
         assert_eq!(
             hex,
             "056f7264657206e697a5e69cacad020280d095ffbc310103726571026f6b\

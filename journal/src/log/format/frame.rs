@@ -239,7 +239,7 @@ mod tests {
     #[test]
     fn frame_matches_golden_bytes() {
         let (frame, _) = sample();
-        let hex: String = frame.iter().map(|b| format!("{b:02x}")).collect();
+        let hex = data_encoding::HEXLOWER.encode(&frame);
         assert_eq!(
             hex,
             "d55dcdac07000000400000000100030001000900000000000200000000000000\

@@ -228,7 +228,7 @@ mod tests {
     #[test]
     fn carried_state_matches_golden_bytes() {
         let frame = encode_carried(&sample());
-        let hex: String = frame[HEADER_BYTES..].iter().map(|b| format!("{b:02x}")).collect();
+        let hex = data_encoding::HEXLOWER.encode(&frame[HEADER_BYTES..]);
         assert_eq!(
             hex,
             "0103ac020402 81801c00 ffff070d 01010003616263 0104766f7465".replace(' ', "")
