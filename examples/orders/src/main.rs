@@ -3,13 +3,7 @@
 //! `orders serve` runs the service. `orders nodes` and the commands after it are for operating a
 //! cluster. `orders demo` kills the service under load and checks every order.
 
-use std::{
-    error::Error,
-    io::{IsTerminal, Write},
-    net::SocketAddr,
-    path::PathBuf,
-    process::ExitCode,
-};
+use std::{error::Error, io::Write, net::SocketAddr, path::PathBuf, process::ExitCode};
 
 use clap::{Parser, error::ErrorKind};
 use duractor::config::Loader;
@@ -108,19 +102,9 @@ enum Cli {
     Demo(demo::Options),
 }
 
-/// Default log filter, overridden by `RUST_LOG`. The libraries report a node that is down many
-/// times per second, whereas Duractor reports it once.
-const LOG: &str = "info,openraft=error,openraft::raft=off,ractor_cluster=error";
-
 #[tokio::main]
 async fn main() -> ExitCode {
-    let log = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
-    // Otherwise, failing to write a log line, as on a full disk, panics at the logging call.
-    let log = log.with_ansi(std::io::stderr().is_terminal()).log_internal_errors(false);
-    // The filter applies only to these layers, so that the log level does not affect the traces.
-    let log = log.and_then(duractor_admin::log_recorder());
-    let log = log.with_filter(duractor_admin::log_filter(LOG));
-    let subscriber = tracing_subscriber::registry().with(log);
+    let subscriber = tracing_subscriber::registry().with(duractor_admin::log_layer());
     #[cfg(feature = "otlp")]
     let export = match orders::otlp::Export::from_environment() {
         Ok(export) => export,

@@ -25,7 +25,7 @@ use duractor::{
     cluster::{Cluster, ClusterComponents, ClusterError},
     config::{Config, Loader},
 };
-use duractor_admin::Admin;
+use duractor_admin::{Admin, shutdown_signal};
 use duractor_backup::witness::Witness;
 use duractor_sinks::embedded::ReadModel;
 use futures_util::{
@@ -33,11 +33,7 @@ use futures_util::{
     future::{BoxFuture, Shared},
 };
 use serde_json::{Value, json};
-use tokio::{
-    net::TcpListener,
-    signal::unix::{SignalKind, signal},
-    time::sleep,
-};
+use tokio::{net::TcpListener, time::sleep};
 
 use crate::{
     account::Accounts,
@@ -234,7 +230,7 @@ pub async fn serve_configured(
         config.witness.set_store(witness);
     }
     // The admin server starts first, so that it answers probes while the node waits for others.
-    let stop = stop();
+    let stop = shutdown_signal()?.boxed().shared();
     let admin = Admin::new(config.clone())?;
     admin.set_ready(false);
     if mode != Mode::Standalone && !outside.no_cluster_routes {
@@ -417,24 +413,6 @@ async fn reject_when_stopping(
 
 /// A future that completes on SIGTERM or SIGINT.
 pub(crate) type Stop = Shared<BoxFuture<'static, ()>>;
-
-/// Installs the signal handlers, so that signals are caught even before the future is polled. Until
-/// this is called, they kill the process.
-pub(crate) fn stop() -> Stop {
-    let signals = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()));
-    let stop_requested = async move {
-        let (Ok(mut term), Ok(mut interrupt)) = signals else {
-            tracing::warn!("cannot install signal handlers; only SIGKILL will stop this process");
-            return std::future::pending::<()>().await;
-        };
-        tokio::select! {
-            biased;
-            _ = term.recv() => {}
-            _ = interrupt.recv() => {}
-        }
-    };
-    stop_requested.boxed().shared()
-}
 
 /// Runs a startup step, or returns `None` if a shutdown signal arrives first. The rest of the step
 /// is dropped, as in a crash, which is safe because nothing has been acknowledged yet.

@@ -12,20 +12,13 @@ use axum::{
 };
 use duractor::{AskError, Node, RequestId, config::Loader};
 use duractor_admin::WithAdmin;
-use tokio::{
-    net::TcpListener,
-    signal::unix::{SignalKind, signal},
-};
-use tracing_subscriber::{fmt, prelude::*};
+use tokio::net::TcpListener;
 
 use crate::counter::{Counter, CounterCommands};
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    let filter =
-        duractor_admin::log_filter("info,openraft=error,openraft::raft=off,ractor_cluster=error");
-    let log = fmt::layer().and_then(duractor_admin::log_recorder()).with_filter(filter);
-    tracing_subscriber::registry().with(log).init();
+    duractor_admin::init_logging();
     if let Err(error) = serve().await {
         eprintln!("error: {error}");
         return ExitCode::FAILURE;
@@ -38,13 +31,7 @@ async fn serve() -> Result<(), Box<dyn Error>> {
     let listener = TcpListener::bind(env::var("LISTEN").unwrap_or("127.0.0.1:8080".into())).await?;
     let node = Node::clustered(config).register(Counter).start_with_admin().await?;
 
-    let mut terminate = signal(SignalKind::terminate())?;
-    let stop = async move {
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = tokio::signal::ctrl_c() => {}
-        }
-    };
+    let stop = duractor_admin::shutdown_signal()?;
     let routes = Router::new().route("/counters/{key}", post(increment)).with_state(node.clone());
     println!("listening on http://{}", listener.local_addr()?);
     let served = axum::serve(listener, routes).with_graceful_shutdown(stop).await;

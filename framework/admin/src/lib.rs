@@ -40,10 +40,12 @@ mod machine;
 mod prometheus;
 mod registry;
 mod routes;
+mod signal;
 mod site_link;
 mod webhook;
 
 pub use admin::{Admin, WithAdmin};
 pub use error::AdminError;
 pub use logged::log_recorder;
-pub use logging::log_filter;
+pub use logging::{init_logging, log_filter, log_layer};
+pub use signal::shutdown_signal;

@@ -1,11 +1,41 @@
-//! A log filter that the admin API can change.
+//! The process's log, with a filter that the admin API can change.
 
-use std::sync::OnceLock;
+use std::{
+    io::{IsTerminal, stderr},
+    sync::OnceLock,
+};
 
-use tracing_subscriber::{EnvFilter, Registry, filter::LevelFilter, reload};
+use tracing_subscriber::{
+    EnvFilter, Layer, Registry, filter::LevelFilter, fmt, prelude::*, reload,
+};
+
+use crate::logged::log_recorder;
+
+/// The libraries report a node that is down many times per second, whereas Duractor reports it
+/// once.
+const DEFAULT_FILTER: &str = "info,openraft=error,openraft::raft=off,ractor_cluster=error";
 
 /// The handle of the process's filter. It is global, as the subscriber is.
 static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
+
+/// Logs to standard error, with [`log_filter`] and [`log_recorder`]. Unless `RUST_LOG` is set, the
+/// level is `info`, without the repeated warnings of the Raft and cluster libraries.
+///
+/// # Panics
+///
+/// Panics if the process already has a tracing subscriber.
+pub fn init_logging() {
+    tracing_subscriber::registry().with(log_layer()).init();
+}
+
+/// Returns the layer that [`init_logging`] installs, for a subscriber that has other layers too.
+/// The log's filter does not apply to those.
+#[must_use]
+pub fn log_layer() -> impl Layer<Registry> {
+    let log = fmt::layer().with_writer(stderr).with_ansi(stderr().is_terminal());
+    // Otherwise, failing to write a log line, as on a full disk, panics at the logging call.
+    log.log_internal_errors(false).and_then(log_recorder()).with_filter(log_filter(DEFAULT_FILTER))
+}
 
 /// Returns a filter that operators can change while the process runs. It starts as `RUST_LOG`, or
 /// as `default` if that is unset or invalid. Only the first filter of a process can be changed.

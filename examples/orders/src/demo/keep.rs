@@ -3,11 +3,11 @@
 use std::{env, error::Error, process::ExitCode, time::Duration};
 
 use duractor::Env;
+use duractor_admin::shutdown_signal;
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use super::{Options, client::Client, nodes::Nodes, plan::steps, reporting, server::Server};
-use crate::serve::stop;
 
 const CLIENTS: u32 = 4;
 /// Each client's pause between two requests.
@@ -35,7 +35,7 @@ pub(super) async fn run(options: &Options) -> Result<ExitCode, Box<dyn Error>> {
     tokio::select! {
         biased;
         // Dropping the work kills the servers.
-        () = stop() => println!("\nThe servers were stopped and their data removed."),
+        () = shutdown_signal()? => println!("\nThe servers were stopped and their data removed."),
         result = work => result?,
     }
     Ok(ExitCode::SUCCESS)

@@ -43,12 +43,10 @@ pub mod timeline;
 use std::{error::Error, path::PathBuf, process::ExitCode, time::Duration};
 
 use clap::{Args, ValueEnum};
+use duractor_admin::shutdown_signal;
 
 use self::load::Outcome;
-use crate::{
-    reporting::{Address, AddressParser},
-    serve::stop,
-};
+use crate::reporting::{Address, AddressParser};
 
 /// The scale of the default load. With the full load, unoptimized nodes would miss their timeouts.
 const LOAD: u32 = if cfg!(debug_assertions) { 1 } else { 8 };
@@ -160,7 +158,7 @@ pub async fn run(options: &Options) -> Result<ExitCode, Box<dyn Error>> {
         biased;
         outcome = work => outcome?,
         // Dropping the work kills the child process and removes the directory.
-        () = stop() => return Err("interrupted; the server was stopped and its directory removed".into()),
+        () = shutdown_signal()? => return Err("interrupted; the server was stopped and its directory removed".into()),
     };
     report(&outcome, options);
     Ok(if outcome.found.is_clean() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
