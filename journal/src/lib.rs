@@ -30,6 +30,8 @@ compile_error!("Duractor does not support Windows. Build and run it under WSL 2 
 mod planted_macros;
 
 #[doc(hidden)]
+pub mod backoff;
+#[doc(hidden)]
 pub mod buggify;
 mod changes;
 #[doc(hidden)]

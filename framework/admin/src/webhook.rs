@@ -9,7 +9,7 @@ use axum::{
     http::{HeaderValue, Method, Request, StatusCode, Uri, header},
 };
 use duractor::{Node, NodeEventKind as Kind, NodeEvents, Timestamp, config::AdminSection};
-use duractor_journal::wait::spawn;
+use duractor_journal::{backoff::Backoff, wait::spawn};
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -23,13 +23,12 @@ use crate::{
 const GROUP: &str = "duractor.webhook";
 /// The limit on connecting, sending and receiving the response's headers.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-const MIN_BACKOFF: Duration = Duration::from_millis(500);
-const MAX_BACKOFF: Duration = Duration::from_secs(30);
+const BACKOFF: Backoff = Backoff::from_millis(500, 30_000);
 /// The age at which an event is no longer retried.
 const MAX_AGE: Duration = Duration::from_secs(15 * 60);
-/// The first delay before the state is repeated in place of a dropped event. It doubles up to
-/// [`MAX_AGE`], because a webhook may reject some events for ever.
-const MIN_REPEAT_DELAY: Duration = Duration::from_secs(1);
+/// The delay before the state is repeated in place of a dropped event. It grows, because a webhook
+/// may reject some events for ever.
+const REPEAT_DELAY: Backoff = Backoff { delay: Duration::from_secs(1), max: MAX_AGE };
 /// How often to check whether a reload has set or cleared the URL.
 const SETTINGS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -138,7 +137,7 @@ async fn forward(context: &Shared, node: &Node, mut events: NodeEvents) {
         Ok(client) => client,
         Err(error) => return tracing::error!(%error, "cannot create the webhook's client"),
     };
-    let (mut repeat_at, mut delay) = (None::<Timestamp>, MIN_REPEAT_DELAY);
+    let (mut repeat_at, mut delay) = (None::<Timestamp>, REPEAT_DELAY);
     while current(context).is_some() {
         match timeout(SETTINGS_INTERVAL, events.recv()).await {
             Ok(Some(event)) => {
@@ -149,8 +148,7 @@ async fn forward(context: &Shared, node: &Node, mut events: NodeEvents) {
                     _ => !is_accepted,
                 };
                 if leaves_stale_state && repeat_at.is_none() {
-                    repeat_at = Some(event.at.plus(delay));
-                    delay = (delay * 2).min(MAX_AGE);
+                    repeat_at = Some(event.at.plus(delay.advance()));
                 }
             }
             Ok(None) => return,
@@ -168,7 +166,7 @@ async fn forward(context: &Shared, node: &Node, mut events: NodeEvents) {
 async fn deliver(context: &Shared, client: &Client, event: &duractor::NodeEvent) -> bool {
     let json = NodeEvent::of(event, &context.policy().config.cluster.name);
     let body = Bytes::from(serde_json::to_vec(&json).unwrap_or_default());
-    let mut backoff = MIN_BACKOFF;
+    let mut backoff = BACKOFF;
     while let Some(webhook) = current(context) {
         let Err(Failure { reason, retry_after }) = webhook.post(client, body.clone()).await else {
             return true;
@@ -179,8 +177,7 @@ async fn deliver(context: &Shared, client: &Client, event: &duractor::NodeEvent)
             return false;
         };
         tracing::warn!(%event, reason, "cannot post to the webhook; retrying");
-        sleep(backoff.max(least).min(MAX_BACKOFF)).await;
-        backoff = (backoff * 2).min(MAX_BACKOFF);
+        sleep(backoff.advance().max(least).min(BACKOFF.max)).await;
     }
     false
 }

@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use bytes::Bytes;
 use duractor_journal::{
     Env,
+    backoff::Backoff,
     encryption::{EncryptionError, Keyring},
 };
 use futures_util::TryStreamExt;
@@ -200,7 +201,7 @@ impl Location {
         F: Future<Output = Result<T, BackupError>>,
     {
         let mut failing_since = None;
-        let mut delay = Duration::from_millis(100);
+        let mut backoff = Backoff::from_millis(100, 5_000);
         loop {
             match attempt().await {
                 Err(BackupError::Store { object, reason })
@@ -211,8 +212,7 @@ impl Location {
                 }
                 result => return result,
             }
-            sleep(delay).await;
-            delay = (2 * delay).min(Duration::from_secs(5));
+            sleep(backoff.advance()).await;
         }
     }
 

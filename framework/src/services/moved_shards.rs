@@ -1,11 +1,8 @@
 //! Removing the log data and snapshots of shards that have moved to other nodes.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
-    time::Duration,
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering::Relaxed},
 };
 
 use duractor_journal::{EntityId, ShardId};
@@ -19,12 +16,11 @@ use crate::{
         service::{Declarations, Service, Starting, Startup},
         supervisor::{Root, keep},
     },
-    support::task::{AbortOnDrop, spawn},
+    support::task::{AbortOnDrop, Backoff, spawn},
 };
 
-/// The interval between checks. It doubles after a failure, up to the maximum below.
-const INTERVAL: Duration = Duration::from_secs(1);
-const MAX_INTERVAL: Duration = Duration::from_secs(60);
+/// The interval between checks, which grows while they fail.
+const INTERVAL: Backoff = Backoff::from_millis(1_000, 60_000);
 
 /// The number of times that a shard's data was removed.
 #[derive(Default)]
@@ -59,9 +55,9 @@ impl Service for MovedShardService {
 fn start(shared: Arc<NodeContext>, cluster: &Cluster) -> AbortOnDrop {
     let groups = cluster.groups();
     AbortOnDrop::new(&spawn(Box::pin(async move {
-        let mut pause = INTERVAL;
+        let mut failures = 0_u32;
         loop {
-            sleep(pause).await;
+            sleep(INTERVAL.after(failures)).await;
             let mut has_failed = false;
             // The node needs either shard 0 or its mirror to start.
             let first = u16::from(!shared.mirror.is_saved());
@@ -85,7 +81,7 @@ fn start(shared: Arc<NodeContext>, cluster: &Cluster) -> AbortOnDrop {
                     }
                 }
             }
-            pause = if has_failed { (pause * 2).min(MAX_INTERVAL) } else { INTERVAL };
+            failures = if has_failed { failures.saturating_add(1) } else { 0 };
         }
     })))
 }

@@ -11,7 +11,7 @@ use super::{
     types::{decode_membership, from_log_id},
     wire::{Call, Handled, Response},
 };
-use crate::{log::format::entry::LogId, transport::Member};
+use crate::{backoff::Backoff, log::format::entry::LogId, transport::Member};
 
 /// Maximum backoff between rounds of membership queries.
 const MAX_QUERY_BACKOFF: Duration = Duration::from_secs(10);
@@ -19,15 +19,15 @@ const MAX_QUERY_BACKOFF: Duration = Duration::from_secs(10);
 /// Queries the membership whenever the group is silent, for as long as the replica runs.
 pub(crate) async fn watch(replica: Arc<Replica>) {
     let membership_check = &replica.membership_check;
-    let mut pause = membership_check.silence;
+    let mut pause = Backoff { delay: membership_check.silence, max: MAX_QUERY_BACKOFF };
     loop {
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(pause.advance()).await;
         replica.sleep.awake().await;
         if let Some(at) = replica.quorum_acked_at() {
             membership_check.contacted_at(at);
         }
         if !membership_check.is_silent() {
-            pause = membership_check.silence;
+            pause.delay = membership_check.silence;
             continue;
         }
         let asked = Instant::now();
@@ -38,7 +38,6 @@ pub(crate) async fn watch(replica: Arc<Replica>) {
             }
             membership_check.found(outside, asked);
         }
-        pause = (pause * 2).min(MAX_QUERY_BACKOFF);
     }
 }
 

@@ -28,7 +28,10 @@ use super::{
     types::{Group, RaftLogId, RaftMembership, RaftVote, members, to_log_id},
     wire::{Call, Handled, LogEnd, Response},
 };
-use crate::transport::{Member, ProtocolVersion};
+use crate::{
+    backoff::Backoff,
+    transport::{Member, ProtocolVersion},
+};
 
 /// Maximum backoff between rounds of queries.
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
@@ -52,13 +55,12 @@ pub(super) async fn run(replica: &Replica) -> Result<(), Fatal<Group>> {
     let mut rounds =
         Rounds { replica, voters, began, quorum_since: None, warned: false, has_skipped: false };
     let is_caught_up = || recovery.is_reached_by(replica.log.durable().map(to_log_id));
-    let mut backoff = heartbeat;
+    let mut backoff = Backoff { delay: heartbeat, max: MAX_BACKOFF };
     while !is_caught_up() {
         rounds.next().await?;
         if !is_caught_up() {
             sleep(heartbeat).await;
-            let _ = timeout(backoff, recovery.woken.notified()).await;
-            backoff = (backoff * 2).min(MAX_BACKOFF);
+            let _ = timeout(backoff.advance(), recovery.woken.notified()).await;
         }
     }
     replica.log.clear_recovery_flag().await;

@@ -24,6 +24,7 @@ use super::{
     types::stored_membership,
 };
 use crate::{
+    backoff::Backoff,
     id::ShardId,
     log::{group_log::GroupLog, node_log::NodeLog},
     transport::Member,
@@ -31,7 +32,7 @@ use crate::{
 
 /// Initial and maximum pause between repairs of a shard. The pause doubles after each repair, and
 /// resets if the last repair was longer ago than the maximum.
-const REPAIR_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(600));
+const REPAIR_BACKOFF: Backoff = Backoff::from_millis(1_000, 600_000);
 
 /// The window after a first read error in which another one counts as damage. An earlier repeat may
 /// just be a brief outage of the disk.
@@ -41,7 +42,8 @@ const READ_ERROR_WINDOW: (Duration, Duration) =
 /// The most recent repair of a shard.
 struct LastRepair {
     ended: Instant,
-    pause: Duration,
+    /// The number of recent repairs before this one.
+    number: u32,
 }
 
 /// The repair worker of one node.
@@ -64,16 +66,15 @@ impl RepairWorker {
         while let Some(damage) = damaged.recv().await {
             let Damage { shard, found, .. } = damage;
             let last = repairs.get(&shard);
-            if last.is_some_and(|last| found < last.ended + last.pause)
+            if last.is_some_and(|last| found < last.ended + REPAIR_BACKOFF.after(last.number))
                 || repair::others(&self.log.group(shard), &self.peers).is_empty()
                 || self.log.check_open().is_err()
                 || (damage.unreadable && !is_recurring(&mut unreadable, shard, found))
             {
                 continue;
             }
-            let recent = last.filter(|last| last.ended.elapsed() < REPAIR_BACKOFF.1);
-            let pause =
-                recent.map_or(REPAIR_BACKOFF.0, |last| (last.pause * 2).min(REPAIR_BACKOFF.1));
+            let recent = last.filter(|last| last.ended.elapsed() < REPAIR_BACKOFF.max);
+            let number = recent.map_or(0, |last| last.number + 1);
             tracing::error!(
                 shard = shard.0,
                 "shard files are damaged; replacing them from another replica"
@@ -81,7 +82,7 @@ impl RepairWorker {
             if let Err(error) = self.repair(shard).await {
                 tracing::error!(shard = shard.0, error, "failed to replace damaged shard files");
             }
-            repairs.insert(shard, LastRepair { ended: Instant::now(), pause });
+            repairs.insert(shard, LastRepair { ended: Instant::now(), number });
             unreadable.remove(&shard);
         }
     }

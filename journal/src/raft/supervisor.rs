@@ -16,10 +16,12 @@ use super::{
     repair,
     replica::ReplicaParts,
 };
-use crate::{error::JournalError, id::ShardId, log::node_log::NodeLog, transport::Member};
+use crate::{
+    backoff::Backoff, error::JournalError, id::ShardId, log::node_log::NodeLog, transport::Member,
+};
 
 /// Initial and maximum delay of the exponential backoff for restarting a replica.
-const RESTART_BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
+const RESTART_BACKOFF: Backoff = Backoff::from_millis(100, 10_000);
 
 /// A message to the supervisor.
 pub(crate) enum SupervisorMessage {
@@ -127,9 +129,9 @@ impl State {
     /// Schedules a restart after a failure, with exponential backoff.
     fn schedule_restart(&mut self, myself: &ActorRef<SupervisorMessage>, shard: ShardId) {
         let Some(supervised) = self.replicas.get_mut(usize::from(shard.0)) else { return };
-        let delay = RESTART_BACKOFF.0 * 2u32.pow(supervised.failures.min(7));
+        let delay = RESTART_BACKOFF.after(supervised.failures);
         supervised.failures += 1;
-        myself.send_after(delay.min(RESTART_BACKOFF.1), move || SupervisorMessage::Start(shard));
+        myself.send_after(delay, move || SupervisorMessage::Start(shard));
     }
 
     /// Purges applied entries if no engine is running to do so. The replica may be down for hours.

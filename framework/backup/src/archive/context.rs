@@ -6,7 +6,7 @@ use std::{
 };
 
 use duractor::{Node, config::BackupSection};
-use duractor_journal::{Timestamp, wait};
+use duractor_journal::{Timestamp, backoff::Backoff, wait};
 use tokio::sync::Notify;
 
 use super::status::{Activity, BackupStatus, Problems};
@@ -152,13 +152,12 @@ impl Context {
     where
         F: Future<Output = Result<T>>,
     {
-        let mut delay = Duration::from_millis(100);
+        let mut backoff = Backoff::from_millis(100, 2_000);
         loop {
             if let Some(done) = self.note(activity, attempt().await) {
                 return done;
             }
-            tokio::time::sleep(delay).await;
-            delay = (2 * delay).min(Duration::from_secs(2));
+            tokio::time::sleep(backoff.advance()).await;
         }
     }
 }

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use duractor_journal::backoff::Backoff;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{claim::HEARTBEAT, session::Session, status::Activity};
@@ -68,7 +69,7 @@ struct Scrub<'a> {
     settles_at: Option<Instant>,
     stalled: Stalled,
     retry_at: Instant,
-    backoff: Duration,
+    backoff: Backoff,
 }
 
 impl Session {
@@ -87,7 +88,7 @@ impl Session {
             settles_at: None,
             stalled: Stalled::default(),
             retry_at: now,
-            backoff: HEARTBEAT,
+            backoff: Backoff { delay: HEARTBEAT, max: LONG_PAUSE },
         };
         context.until(|| self.work().last.as_ref().map(drop)).await;
         loop {
@@ -130,10 +131,9 @@ impl Scrub<'_> {
         }
         let has_more = self.store.has_findings() && self.repair().await?;
         if self.stalled.reason.is_none() {
-            self.backoff = HEARTBEAT;
+            self.backoff.delay = HEARTBEAT;
         } else if is_retry {
-            self.retry_at = Instant::now() + self.backoff;
-            self.backoff = (2 * self.backoff).min(LONG_PAUSE);
+            self.retry_at = Instant::now() + self.backoff.advance();
         }
         self.report(self.settles_at.is_none()).await?;
         Ok(has_more)

@@ -8,7 +8,7 @@ use std::{
 };
 
 use duractor::erasure::Erasure;
-use duractor_journal::{Member, Position};
+use duractor_journal::{Member, Position, backoff::Backoff};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -183,8 +183,8 @@ impl Session {
         let rate = self.context.settings.bytes_per_s;
         let max_bytes = if rate == 0 { MAX_STEP_BYTES } else { rate / 8 };
         let max_bytes = max_bytes.clamp(MIN_STEP_BYTES, MAX_STEP_BYTES) as usize;
-        let mut delay = RETRY_DELAY;
-        let mut limit = STEP_TIMEOUT;
+        let mut backoff = Backoff { delay: RETRY_DELAY, max: 10 * RETRY_DELAY };
+        let mut limit = Backoff { delay: STEP_TIMEOUT, max: 32 * STEP_TIMEOUT };
         while !upload.tasks.iter().all(Task::is_done) {
             let throttled_until = self.work().throttled_until;
             if let Some(until) = throttled_until.filter(|until| *until > Instant::now()) {
@@ -212,7 +212,7 @@ impl Session {
                     // The recovery point depends on the archive, so only a full backup pauses.
                     let is_paced = matches!(activity, Activity::Full);
                     let step = CopyStep { prefix, erasures, tasks, max_bytes, is_paced };
-                    steps.push(context.ask(member, step, limit));
+                    steps.push(context.ask(member, step, limit.delay));
                 }
             }
 
@@ -244,13 +244,12 @@ impl Session {
                     }
                 }
             }
-            if began.elapsed() >= limit {
-                limit = (2 * limit).min(32 * STEP_TIMEOUT);
+            if began.elapsed() >= limit.delay {
+                limit.advance();
             }
             on_step(upload);
             if context.note(activity, outcome).is_none() {
-                sleep(delay).await;
-                delay = (2 * delay).min(10 * RETRY_DELAY);
+                sleep(backoff.advance()).await;
             }
         }
     }

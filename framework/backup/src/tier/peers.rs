@@ -6,15 +6,14 @@
 use std::{future::pending, time::Duration};
 
 use duractor::{Node, cluster::NodeQuery};
-use duractor_journal::{Timestamp, origin::Origin};
+use duractor_journal::{Timestamp, backoff::Backoff, origin::Origin};
 use futures_util::FutureExt;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The bounds of the time between two rounds of questions.
-const MIN_PAUSE: Duration = Duration::from_millis(100);
-const MAX_PAUSE: Duration = Duration::from_secs(10);
+const BACKOFF: Backoff = Backoff::from_millis(100, 10_000);
 
 /// Asks a node since when its directory is known to be the original, if it is.
 #[derive(Serialize, Deserialize)]
@@ -35,7 +34,7 @@ pub(super) async fn resolve_doubt(node: &Node) {
         let since = own.origin().filter(|it| it.0 == Origin::Same).map(|it| it.1);
         async move { since }.boxed()
     });
-    let mut pause = MIN_PAUSE;
+    let mut backoff = BACKOFF;
     while let Some((Origin::Unsure, since)) = directory.origin() {
         // A node that its cluster has rejected is never ready.
         let members = cluster.state().present().into_keys().filter(|_| node.readiness().is_ok());
@@ -47,8 +46,7 @@ pub(super) async fn resolve_doubt(node: &Node) {
                 break;
             }
         }
-        sleep(pause).await;
-        pause = (2 * pause).min(MAX_PAUSE);
+        sleep(backoff.advance()).await;
     }
     pending().await
 }

@@ -21,7 +21,7 @@ use crate::{
         settings::EntitySettings,
     },
     runtime::mailbox::Mailbox,
-    support::task::spawn,
+    support::task::{Backoff, spawn},
 };
 
 /// How long an entity that the journal rejected waits for this node to learn of the ownership
@@ -239,8 +239,8 @@ fn restart_after_ownership_notice(mailbox: &Arc<Mailbox>, epoch: Term) {
 /// Returns the restart delay after `failures` consecutive failures: exponential backoff with a
 /// jitter factor of 0.5 to 1.5, so that many entities do not restart at once.
 fn backoff(settings: &EntitySettings, failures: u32, random: u64) -> Duration {
-    let doubled = settings.restart_min.saturating_mul(1 << failures.min(20));
-    let delay = doubled.min(settings.restart_max);
+    let backoff = Backoff { delay: settings.restart_min, max: settings.restart_max };
+    let delay = backoff.after(failures.min(20));
     let jitter = 0.5 + (random >> 11) as f64 / (1u64 << 53) as f64;
     // `mul_f64` would panic if the result overflowed a `Duration`.
     let jitter = Duration::try_from_secs_f64(delay.as_secs_f64() * jitter);

@@ -10,6 +10,7 @@ use crate::{
     entity::{erased_effect::BoxError, system_state::activities::PendingCall},
     net::framing::short,
     runtime::node_context::NodeSlot,
+    support::task::Backoff,
 };
 
 /// The most bytes in a checkpoint.
@@ -101,8 +102,8 @@ impl ActivitySettings {
 
     /// Returns the delay after an attempt that followed this many failures.
     pub(super) fn delay(&self, failures: u32, random: u64) -> Duration {
-        let (first, max) = self.backoff;
-        let full = first.saturating_mul(1 << failures.min(31)).min(max);
+        let (delay, max) = self.backoff;
+        let full = Backoff { delay, max }.after(failures);
         full - full / 2048 * (random % 1024) as u32
     }
 }

@@ -1,6 +1,6 @@
 //! Delivering records to a sink: finding the one that fails, parking it, and redelivering it.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use duractor_journal::{
     EntityId, EventRecord, Position, ShardId,
@@ -20,6 +20,7 @@ use crate::{
     entity::{erased_effect::BoxError, error::AskError, system_state::deletion::is_deletion},
     runtime::node_context::NodeContext,
     services::query::{progress::write_after, reader::pages},
+    support::task::Backoff,
 };
 
 /// The number of log entries without a selected record after which the position advances anyway. It
@@ -27,8 +28,7 @@ use crate::{
 const MAX_SKIPPED_ENTRIES: u64 = 1000;
 /// The initial and the longest delay between two attempts of an event that may be parked. The
 /// shard's other entities wait meanwhile.
-const RETRY_MIN: Duration = Duration::from_millis(20);
-const RETRY_MAX: Duration = Duration::from_secs(1);
+const BACKOFF: Backoff = Backoff::from_millis(20, 1_000);
 /// The longest error text that a dead-letter queue stores, in bytes.
 const MAX_ERROR_BYTES: usize = 400;
 /// Replaces the key in a stored error text, because an erasure could not remove it.
@@ -138,7 +138,7 @@ impl Session<'_> {
     async fn should_retry(&self, attempts: u32) -> bool {
         let FailurePolicy::Park { attempts: max } = self.plan.on_failure else { return false };
         if attempts < max {
-            sleep(RETRY_MIN.saturating_mul(1 << (attempts - 1).min(16)).min(RETRY_MAX)).await;
+            sleep(BACKOFF.after(attempts - 1)).await;
         }
         attempts < max
     }

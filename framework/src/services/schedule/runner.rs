@@ -129,7 +129,7 @@ impl ScheduleRunner {
                         Err(error) => {
                             tracing::warn!(name, at = at.0, error, "a scheduled occurrence failed");
                             self.failures += 1;
-                            BACKOFF.max.min(BACKOFF.delay * (1 << (self.failures - 1).min(7)))
+                            BACKOFF.after(self.failures - 1)
                         }
                     }
                 }

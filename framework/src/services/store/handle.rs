@@ -28,13 +28,13 @@ use crate::{
         batch::AskBatch,
         query::{error::QueryError, selection::EventQuery},
     },
-    support::task::deadline,
+    support::task::{Backoff, deadline},
 };
 
 /// The number of keys that are preloaded at a time.
 const PRELOAD_KEYS: usize = 256;
-/// The longest delay before [`Store::update`] tries again, in microseconds.
-const MAX_BACKOFF_US: u64 = 50_000;
+/// The limit of the random delay before [`Store::update`] tries again.
+const BACKOFF: Backoff = Backoff::from_millis(1, 50);
 
 /// A replicated store of values of type `T`, by key. Cheap to clone.
 ///
@@ -178,7 +178,7 @@ impl<T: Storable> Store<T> {
     ) -> Result<Versioned<T>, StoreError> {
         let entity = self.scope.entity(key)?;
         let until = deadline(self.scope.timeout);
-        let mut backoff_us = 1000;
+        let mut backoff = BACKOFF;
         let scope = Scope { is_stale: false, ..Scope::clone(&self.scope) };
         loop {
             let old = read::newest::<T>(&scope, &entity).await?.value;
@@ -189,8 +189,7 @@ impl<T: Storable> Store<T> {
                 saved => return Ok(Versioned { value, version: saved? }),
             }
             let random = self.scope.backend.env().entropy.next_u64();
-            sleep(Duration::from_micros(random % backoff_us)).await;
-            backoff_us = (backoff_us * 2).min(MAX_BACKOFF_US);
+            sleep(Duration::from_micros(random % backoff.advance().as_micros() as u64)).await;
         }
     }
 

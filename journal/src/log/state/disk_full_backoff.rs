@@ -4,32 +4,28 @@
 //! writers. Attempts are therefore spaced further apart until there is a sign that space has been
 //! freed.
 
-use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::checkpoint_admission::CheckpointAdmission;
-use crate::error::JournalError;
+use crate::{backoff::Backoff, error::JournalError};
 
-/// Initial delay, which doubles after each failure.
-const INITIAL_DELAY: Duration = Duration::from_secs(1);
-const MAX_DELAY: Duration = Duration::from_secs(300);
+const BACKOFF: Backoff = Backoff::from_millis(1_000, 300_000);
 
 /// The backoff state of the work that is deferred while the disk is full.
 #[derive(Debug, Default)]
 pub(crate) struct DiskFullBackoff {
-    pub sealing: Backoff,
+    pub sealing: Retry,
     /// Merging and compacting.
-    pub rewriting: Backoff,
+    pub rewriting: Retry,
     pub copies: CheckpointAdmission,
 }
 
-/// The time of the next attempt and the current delay.
+/// The time of the next attempt and the delay after it.
 #[derive(Debug, Default)]
-pub(crate) struct Backoff(Mutex<Option<(Instant, Duration)>>);
+pub(crate) struct Retry(Mutex<Option<(Instant, Backoff)>>);
 
 impl DiskFullBackoff {
     /// Resets the backoff of sealing and rewriting, because space may have been freed.
@@ -44,19 +40,15 @@ impl DiskFullBackoff {
     }
 }
 
-impl Backoff {
-    fn lock(&self) -> MutexGuard<'_, Option<(Instant, Duration)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
+impl Retry {
     pub(crate) fn reset(&self) {
-        *self.lock() = None;
+        *self.0.lock() = None;
     }
 
     /// Returns the remaining delay, or zero if the work is due. Work that becomes due just before
     /// the worker sleeps must still be reported.
     pub(crate) fn remaining(&self) -> Option<Duration> {
-        let (until, _) = (*self.lock())?;
+        let until = self.0.lock().as_ref()?.0;
         Some(until.saturating_duration_since(Instant::now()))
     }
 
@@ -70,11 +62,10 @@ impl Backoff {
             return Ok(false);
         }
         let done = work();
-        let mut known = self.lock();
-        let waited = known.take().map(|(_, waited)| waited);
+        let mut known = self.0.lock();
+        let mut backoff = known.take().map_or(BACKOFF, |(_, backoff)| backoff);
         if let Err(JournalError::DiskFull { .. }) = done {
-            let wait = waited.map_or(INITIAL_DELAY, |waited| (2 * waited).min(MAX_DELAY));
-            *known = Some((Instant::now() + wait, wait));
+            *known = Some((Instant::now() + backoff.advance(), backoff));
         }
         done
     }
@@ -87,7 +78,7 @@ mod tests {
     use super::*;
 
     /// Offers work once per second, with or without disk space, and returns the number of attempts.
-    async fn tries(backoff: &Backoff, seconds: usize, has_space: bool) -> usize {
+    async fn tries(backoff: &Retry, seconds: usize, has_space: bool) -> usize {
         let mut tries = 0;
         for _ in 0..seconds {
             let _ = backoff.attempt(|| {
@@ -105,7 +96,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn full_disk_causes_exponential_backoff() {
-        let backoff = Backoff::default();
+        let backoff = Retry::default();
         assert_eq!(tries(&backoff, 63, false).await, 6, "after 1, 2, 4, 8, 16, 32 s");
         assert_eq!(tries(&backoff, 3600, false).await, 14, "after 64, 128, 256, then 300 s each");
         backoff.reset();
