@@ -84,9 +84,7 @@ fn watch_log() {
 }
 
 fn resident_bytes() -> u64 {
-    let id = std::process::id().to_string();
-    let ps = std::process::Command::new("ps").args(["-o", "rss=", "-p", &id]).output().unwrap();
-    String::from_utf8(ps.stdout).unwrap().trim().parse::<u64>().unwrap() * 1024
+    memory_stats::memory_stats().unwrap().physical_mem as u64
 }
 
 /// Starts the target node and a recorder of the events it receives.

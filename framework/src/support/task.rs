@@ -3,7 +3,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-pub(crate) use duractor_journal::wait::{spawn, until};
+pub(crate) use duractor_journal::{
+    backoff::Backoff,
+    wait::{spawn, until},
+};
 use futures_util::{FutureExt, future::BoxFuture, lock::Mutex};
 use tokio::{
     task::{AbortHandle, JoinHandle},
@@ -29,25 +32,6 @@ pub(crate) fn deadline(limit: Duration) -> Instant {
 /// Like [`deadline`], for a caller that has already read the clock.
 pub(crate) fn deadline_from(now: Instant, limit: Duration) -> Instant {
     now + limit.min(MAX_TIMEOUT)
-}
-
-/// Exponential backoff: a delay that doubles up to a maximum.
-#[derive(Debug)]
-pub(crate) struct Backoff {
-    pub(crate) delay: Duration,
-    pub(crate) max: Duration,
-}
-
-impl Backoff {
-    pub(crate) const fn from_millis(first: u64, max: u64) -> Self {
-        Self { delay: Duration::from_millis(first), max: Duration::from_millis(max) }
-    }
-
-    /// Returns the current delay, and doubles it for the next call.
-    pub(crate) fn advance(&mut self) -> Duration {
-        let doubled = (self.delay * 2).min(self.max);
-        std::mem::replace(&mut self.delay, doubled)
-    }
 }
 
 /// Polls `work` once inline, and spawns it if it is not finished. Spawned tasks may resume in any

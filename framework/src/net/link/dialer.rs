@@ -23,7 +23,10 @@ use super::{
     supervisor,
     wire::{Purpose, Token},
 };
-use crate::{net::host::Host, support::locks::lock};
+use crate::{
+    net::host::Host,
+    support::{locks::lock, task::Backoff},
+};
 
 /// The reason why a dial failed.
 #[derive(Debug, thiserror::Error)]
@@ -38,7 +41,8 @@ enum DialError {
 /// Dials an address whenever there is no link to the node at that address. Aborting the task closes
 /// the link that it dialed.
 pub(crate) async fn keep(core: Arc<LinkContext>, address: String) {
-    let mut backoff = Backoff::new(&core);
+    let first = Backoff::from_millis(core.config.backoff_min_ms, core.config.backoff_max_ms);
+    let mut backoff = first.clone();
     let mut host = Host::new(&address, core.resolver.clone());
     let mut last_peer: Option<SeenPeer> = None;
     let mut failures = 0_u64;
@@ -47,7 +51,7 @@ pub(crate) async fn keep(core: Arc<LinkContext>, address: String) {
         if let Some(link) = last_peer.and_then(|seen| core.link(seen.peer)) {
             follow(&link, &mut host, &mut last_peer).await;
             failures = 0;
-            backoff = Backoff::new(&core);
+            backoff = first.clone();
         } else {
             let found = host.addresses().await;
             core.end_resolving(&address);
@@ -60,7 +64,7 @@ pub(crate) async fn keep(core: Arc<LinkContext>, address: String) {
                 Ok(dialled) => {
                     follow(&dialled.0, &mut host, &mut last_peer).await;
                     failures = 0;
-                    backoff = Backoff::new(&core);
+                    backoff = first.clone();
                 }
                 Err(DialError::Unreachable(error)) if failures == 0 => {
                     tracing::warn!(
@@ -85,14 +89,17 @@ pub(crate) async fn keep(core: Arc<LinkContext>, address: String) {
                         }
                         // A name shared by several nodes may resolve to another one on a later
                         // attempt.
-                        backoff.next_ms = core.config.backoff_max_ms;
+                        backoff.delay = backoff.max;
                     }
                 }
             }
         }
         // Back off after a session ends too, because an immediate redial would reach a peer that is
         // still shutting down.
-        sleep(backoff.next()).await;
+        // Each delay is drawn from the upper half of the current limit.
+        let most = backoff.advance().as_millis() as u64;
+        let drawn = core.config.env.entropy.next_u64() % (most - most / 2 + 1);
+        sleep(Duration::from_millis(most / 2 + drawn)).await;
     }
 }
 
@@ -208,26 +215,6 @@ async fn connect(
         }
     }
     Err(last)
-}
-
-/// Exponential backoff with jitter. Each delay is drawn from the upper half of the current limit.
-struct Backoff<'c> {
-    core: &'c LinkContext,
-    next_ms: u64,
-}
-
-impl<'c> Backoff<'c> {
-    fn new(core: &'c LinkContext) -> Self {
-        Self { core, next_ms: core.config.backoff_min_ms }
-    }
-
-    fn next(&mut self) -> Duration {
-        let most = self.next_ms;
-        self.next_ms = (most * 2).min(self.core.config.backoff_max_ms);
-        let least = most / 2;
-        let drawn = self.core.config.env.entropy.next_u64() % (most - least + 1);
-        Duration::from_millis(least + drawn)
-    }
 }
 
 #[cfg(test)]

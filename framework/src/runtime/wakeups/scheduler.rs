@@ -7,14 +7,13 @@ use std::{
 
 use duractor_journal::{EntityId, Timestamp};
 
-use crate::support::clock_step::ClockStep;
+use crate::support::{clock_step::ClockStep, task::Backoff};
 
 /// The delay after which a woken entity is checked again, unless it reported that it is done. A
 /// safety net for unforeseen cases.
 const RECHECK_MS: u64 = 30_000;
-/// The base delay after a failed wakeup. It doubles with each failure, up to `RETRY_MAX`.
-const RETRY_MIN: u64 = 100;
-const RETRY_MAX: u64 = 30_000;
+/// The delay after a failed wakeup.
+const BACKOFF: Backoff = Backoff::from_millis(100, 30_000);
 /// The time without a rejection after which a work item no longer counts as failing.
 const FAILING_MS: u64 = 120_000;
 /// The longest wait for a wall-clock time, because wall clocks can jump.
@@ -131,7 +130,7 @@ impl WakeupQueue {
             RECHECK_MS
         } else {
             plan.failures += 1;
-            (RETRY_MIN << plan.failures.min(16)).min(RETRY_MAX)
+            BACKOFF.after(plan.failures).as_millis() as u64
         };
         self.recheck(id, now + wait);
     }
@@ -200,7 +199,7 @@ mod tests {
             waits.push(wait);
             now += wait;
         }
-        assert_eq!((waits[0], waits[1], waits[11]), (200, 400, RETRY_MAX));
+        assert_eq!((waits[0], waits[1], waits[11]), (200, 400, 30_000));
         book.remove(&id("a"));
         book.woken(&id("a"), false, now);
         assert!(book.plans.is_empty() && book.wait(Timestamp(1), now, Duration::ZERO).is_none());
