@@ -40,18 +40,14 @@
 //! The suite runs one node, so it cannot check what a journal promises about other nodes, such as
 //! [`overlap`](Journal::overlap) and [`grace`](Journal::grace).
 
-use std::{
-    collections::BTreeMap,
-    future::Future,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::BTreeMap, future::Future, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{
     FutureExt, StreamExt,
     future::{BoxFuture, join_all, try_join_all},
 };
+use parking_lot::Mutex;
 
 use self::{
     kit::{

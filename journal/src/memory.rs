@@ -8,7 +8,7 @@
 mod state;
 
 use std::sync::{
-    Arc, Mutex, MutexGuard, PoisonError,
+    Arc,
     atomic::{AtomicBool, Ordering},
 };
 
@@ -17,6 +17,7 @@ use futures_util::{
     future::BoxFuture,
     stream::{self, BoxStream},
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 
 use self::state::{Fault, Op, Shard, State};
@@ -254,7 +255,7 @@ impl Journal for MemoryJournal {
 /// Acceptance: the decisions made at call time.
 impl Inner {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn check_shard(&self, shard: ShardId) -> Result<(), JournalError> {

@@ -2,11 +2,11 @@
 
 use std::{
     pin::{Pin, pin},
-    sync::{Mutex, PoisonError},
     task::{Context, Poll},
 };
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::{sync::Notify, task::JoinHandle};
 
 /// Waits until `check` returns `Some`. Calls it immediately and again after every notification.
@@ -49,6 +49,6 @@ impl<T> Future for Boxed<'_, T> {
     type Output = T;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
-        self.get_mut().0.get_mut().unwrap_or_else(PoisonError::into_inner).as_mut().poll(cx)
+        self.get_mut().0.get_mut().as_mut().poll(cx)
     }
 }

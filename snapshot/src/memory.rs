@@ -1,14 +1,11 @@
 //! The in-memory snapshot store, for tests and for entities whose state may be lost with the
 //! process.
 
-use std::{
-    collections::BTreeMap,
-    future,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, future};
 
 use duractor_journal::{EntityId, Seq};
 use futures_util::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::{
     error::SnapshotError,
@@ -42,7 +39,7 @@ impl MemorySnapshots {
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
         // Poisoning can be ignored, because nothing under the lock panics partway through a change.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     fn open(&self) -> Result<MutexGuard<'_, Inner>, SnapshotError> {

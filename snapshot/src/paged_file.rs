@@ -24,12 +24,13 @@ use std::{
     collections::VecDeque,
     fmt, io,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
 use duractor_journal::disk::DiskFile;
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use redb::{BackendError, StorageBackend};
 
 use crate::epoch::Epoch;
@@ -202,7 +203,7 @@ impl PagedFile {
 
     /// Checks the complete blocks in `bytes` against their known checksums.
     fn compare(&self, pending: &Pending, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let mut sums = self.sums();
+        let mut sums = self.sums.lock();
         for (block, bytes) in whole_blocks(offset, bytes) {
             let from = block as u64 * BLOCK as u64;
             // A block being written may contain anything, and the pending writes overlay it anyway.
@@ -227,7 +228,7 @@ impl PagedFile {
 
     /// Records the checksums of the blocks that `epoch` wrote.
     fn record_checksums(&self, epoch: &Epoch) {
-        let mut sums = self.sums();
+        let mut sums = self.sums.lock();
         if let Some((least, _)) = epoch.resized {
             sums.truncate((least / BLOCK as u64) as usize);
         }
@@ -245,17 +246,13 @@ impl PagedFile {
         }
     }
 
-    fn sums(&self) -> MutexGuard<'_, Vec<u32>> {
-        self.sums.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn pending(&self) -> RwLockReadGuard<'_, Pending> {
         // Poisoning can be ignored, because nothing under the lock panics partway through a change.
-        self.pending.read().unwrap_or_else(PoisonError::into_inner)
+        self.pending.read()
     }
 
     fn pending_mut(&self) -> RwLockWriteGuard<'_, Pending> {
-        self.pending.write().unwrap_or_else(PoisonError::into_inner)
+        self.pending.write()
     }
 }
 
@@ -331,7 +328,7 @@ mod tests {
 
     impl LimitedFile {
         fn with<T>(&self, f: impl FnOnce(&mut (Vec<u8>, usize)) -> T) -> T {
-            f(&mut self.0.lock().expect("not poisoned"))
+            f(&mut self.0.lock())
         }
     }
 

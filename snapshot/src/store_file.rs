@@ -17,7 +17,7 @@
 use std::{
     io,
     sync::{
-        Arc, PoisonError, RwLock, RwLockReadGuard,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -26,6 +26,7 @@ use duractor_journal::{
     disk::DiskFile,
     encryption::{DataKey, EncryptionError, KeyId, Keyring, TRAILER_BYTES, WRAPPED_BYTES},
 };
+use parking_lot::{RwLock, RwLockReadGuard};
 use redb::{CompactionMode, Database, StorageBackend};
 
 use crate::{
@@ -107,11 +108,11 @@ impl StoreFile {
 
     /// Continues with a copy.
     pub(crate) fn switch_to(&self, copy: &Self) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = copy.current().clone();
+        *self.0.write() = copy.current().clone();
     }
 
     fn current(&self) -> RwLockReadGuard<'_, (Arc<dyn DiskFile>, Option<KeyId>)> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
+        self.0.read()
     }
 }
 

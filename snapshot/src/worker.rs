@@ -7,13 +7,14 @@ mod scan;
 
 use std::{
     sync::{
-        Arc, PoisonError, RwLock, RwLockReadGuard,
+        Arc,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
 use duractor_journal::{CommitStatus, EntityId, disk::DiskLock};
+use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::{
     sync::{mpsc, oneshot},
     task::yield_now,
@@ -153,11 +154,11 @@ impl StoreContext {
     pub(crate) fn file(&self) -> RwLockReadGuard<'_, File> {
         // Panics in redb are caught while the lock is held, and the value is only ever replaced as
         // a whole.
-        self.file.read().unwrap_or_else(PoisonError::into_inner)
+        self.file.read()
     }
 
     fn replace(&self, file: File) -> File {
-        let mut slot = self.file.write().unwrap_or_else(PoisonError::into_inner);
+        let mut slot = self.file.write();
         std::mem::replace(&mut *slot, file)
     }
 

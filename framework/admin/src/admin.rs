@@ -2,7 +2,7 @@
 
 use std::{
     net::SocketAddr,
-    sync::{Arc, PoisonError, Weak, atomic::Ordering::Relaxed},
+    sync::{Arc, Weak, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
@@ -313,7 +313,7 @@ impl Admin {
     /// change. Every viewer can read the message, which should include the remedy.
     pub fn add_warning(&self, message: impl Into<String>) {
         let warnings = &self.0.context.warnings;
-        warnings.lock().unwrap_or_else(PoisonError::into_inner).insert(message.into());
+        warnings.lock().insert(message.into());
     }
 
     /// Records the changes made through the application's own operator routes in the audit log,

@@ -15,7 +15,7 @@ mod tests;
 use std::{
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 use aws_lc_rs::digest::{SHA256, digest};
@@ -27,6 +27,7 @@ use duractor::{
     encryption::Keyring,
 };
 use duractor_journal::disk::{Disk, ReadOnlyDisk};
+use parking_lot::Mutex;
 
 pub use self::encrypted::decrypt;
 #[doc(hidden)]
@@ -243,7 +244,7 @@ impl AuditLog {
     ) -> io::Result<T> {
         let log = self.clone();
         let done = self.env.offload(move || {
-            let mut known = log.head.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut known = log.head.lock();
             let head = match &mut *known {
                 Some(head) => head,
                 unknown => unknown.insert(log.recover()?),

@@ -4,7 +4,6 @@ use std::{
     cmp::Reverse,
     fs,
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
     time::Duration,
 };
 
@@ -13,6 +12,7 @@ use futures_util::{
     FutureExt,
     future::{BoxFuture, Shared},
 };
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 /// How long a measurement is reused. A large log has thousands of files.
@@ -63,7 +63,7 @@ impl DiskMeter {
     }
 
     fn measurement(&self) -> Measurement {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock();
         last.take_if(|(began, it)| {
             began.elapsed() >= MAX_AGE && it.clone().now_or_never().is_some()
         });

@@ -3,7 +3,6 @@
 use std::{
     io,
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
     time::Duration,
 };
 
@@ -13,6 +12,7 @@ use futures_util::{
     FutureExt,
     future::{BoxFuture, Shared},
 };
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 /// If a crash leaves this file behind, the log removes it like its own temporary files.
@@ -38,7 +38,7 @@ impl FsyncProbe {
     }
 
     fn latest(&self, env: &Env, dir: PathBuf) -> Measurement {
-        let mut latest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut latest = self.0.lock();
         latest.take_if(|(at, it)| at.elapsed() > CACHE_TIME && it.clone().now_or_never().is_some());
         let start = || {
             let disk = env.disk.clone();

@@ -1,11 +1,8 @@
 //! The warnings and errors that Duractor has recently logged in this process.
 
-use std::{
-    collections::BTreeMap,
-    fmt,
-    sync::{Mutex, MutexGuard, OnceLock, PoisonError},
-};
+use std::{collections::BTreeMap, fmt, sync::OnceLock};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 use tracing::{Event, Level, Subscriber, field::Field};
 use tracing_subscriber::layer::{Context, Layer};
@@ -23,7 +20,7 @@ static LOGGED: OnceLock<Mutex<Messages>> = OnceLock::new();
 type Messages = BTreeMap<(Level, String), (u64, Instant)>;
 
 fn messages() -> Option<MutexGuard<'static, Messages>> {
-    Some(LOGGED.get()?.lock().unwrap_or_else(PoisonError::into_inner))
+    Some(LOGGED.get()?.lock())
 }
 
 /// Returns a layer that lets `duractor doctor` report the warnings and errors that Duractor has

@@ -1,11 +1,6 @@
 //! The connection to the admin APIs of other sites.
 
-use std::{
-    net::IpAddr,
-    path::PathBuf,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{net::IpAddr, path::PathBuf, time::Duration};
 
 use axum::{
     body::{Body, Bytes},
@@ -15,6 +10,7 @@ use duractor::{BoxError, config::SiteSection};
 use duractor_backup::site::SiteLink;
 use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt, Limited};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::{
@@ -63,7 +59,7 @@ impl HttpLink {
     }
 
     fn client(&self) -> Client {
-        let (current, loaded) = &mut *self.client.lock().unwrap_or_else(PoisonError::into_inner);
+        let (current, loaded) = &mut *self.client.lock();
         if loaded.elapsed() >= RELOAD_INTERVAL {
             *loaded = Instant::now();
             match client(&self.tls) {

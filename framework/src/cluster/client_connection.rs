@@ -3,7 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -11,6 +11,7 @@ use duractor_journal::{
     Env, Member, ShardMap, SharedShardMap, Transport,
     transport::{Channel, Event, Receiver},
 };
+use parking_lot::Mutex;
 use tokio::{
     sync::Notify,
     time::{sleep, timeout},
@@ -29,10 +30,7 @@ use super::{
 use crate::{
     config::Config,
     net::link::{Certificates, random_client_id},
-    support::{
-        locks::lock,
-        task::{AbortOnDrop, spawn, until},
-    },
+    support::task::{AbortOnDrop, spawn, until},
 };
 
 /// The components from which a client is started.
@@ -124,7 +122,7 @@ impl ClientConnection {
             .listen(Channel::Cluster, Arc::new(MemberListReceiver(Arc::downgrade(&connection))));
         let discovery_task =
             spawn(Box::pin(find(Arc::downgrade(&connection), (config.clone(), env), discovery)));
-        *lock(&connection.discovery_task) = Some(AbortOnDrop::new(&discovery_task));
+        *connection.discovery_task.lock() = Some(AbortOnDrop::new(&discovery_task));
 
         let after_ms = config.timing.join_timeout_ms;
         let linked = until(&connection.changed, || connection.shards());
@@ -135,7 +133,7 @@ impl ClientConnection {
             Err(_) => {
                 let fallback = "no cluster member accepted this client; see the log for details";
                 let last =
-                    lock(&connection.known).problem.take().unwrap_or_else(|| fallback.to_owned());
+                    connection.known.lock().problem.take().unwrap_or_else(|| fallback.to_owned());
                 connection.end().await;
                 Err(ClusterError::TimedOut { what: "connecting to the cluster", after_ms, last })
             }
@@ -143,7 +141,7 @@ impl ClientConnection {
     }
 
     fn shards(&self) -> Option<SharedShardMap> {
-        lock(&self.known).cluster.clone().map(|(_, map)| map)
+        self.known.lock().cluster.clone().map(|(_, map)| map)
     }
 
     /// Returns the transport to the members.
@@ -153,7 +151,7 @@ impl ClientConnection {
 
     /// Returns the most recently reported members and their addresses.
     pub(crate) fn members(&self) -> BTreeMap<Member, String> {
-        lock(&self.known).members.clone()
+        self.known.lock().members.clone()
     }
 
     /// Returns the certificates in use.
@@ -163,7 +161,7 @@ impl ClientConnection {
 
     /// Closes all links and waits until they are closed.
     pub(crate) async fn end(&self) {
-        drop(lock(&self.discovery_task).take());
+        drop(self.discovery_task.lock().take());
         self.connect.disconnect().await;
     }
 
@@ -175,8 +173,8 @@ impl ClientConnection {
         revision: u64,
         members: Vec<(Member, String)>,
     ) {
-        let _update_guard = lock(&self.update_lock);
-        let mut known = lock(&self.known);
+        let _update_guard = self.update_lock.lock();
+        let mut known = self.known.lock();
         let (expected, shards) =
             known.cluster.get_or_insert_with(|| (id, SharedShardMap::new(&map))).clone();
         if (expected, shards.initial()) != (id, map.initial()) {
@@ -212,7 +210,7 @@ impl ClientConnection {
 impl Drop for ClientConnection {
     fn drop(&mut self) {
         // `discovery_task` is set until `end` is called.
-        let discovery_task = self.discovery_task.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let discovery_task = self.discovery_task.get_mut();
         drop(DisconnectGuard { connect: self.connect.clone(), armed: discovery_task.is_some() });
     }
 }
@@ -249,7 +247,7 @@ async fn find(
         let is_resolving = |address: &String| connection.connect.is_resolving(address);
         let is_waiting = finder.is_waiting() || found.iter().any(is_resolving);
         let slow = is_waiting.then(|| "a name lookup has not finished".to_owned());
-        lock(&connection.known).problem = errors.first().map(ToString::to_string).or(slow);
+        connection.known.lock().problem = errors.first().map(ToString::to_string).or(slow);
         let is_unreachable =
             |address: &str| errors.is_empty() && connection.connect.unreached(address).is_some();
         let is_member = |address: &str| connection.members().values().any(|known| known == address);

@@ -55,10 +55,7 @@ use crate::{
         ignored::{Applied, check_environment},
     },
     net::link::{Certificates, LinkTraffic},
-    support::{
-        locks::lock,
-        task::{deadline, or_clean_up, or_undo},
-    },
+    support::task::{deadline, or_clean_up, or_undo},
 };
 
 /// The polling interval while waiting for a condition.
@@ -319,7 +316,7 @@ impl Cluster {
         let known: Vec<_> = identity.peers.iter().map(|(_, address)| address.clone()).collect();
         let (links, stores) = ((connect, gate.clone()), (groups, mirror, storage));
         let shared = ClusterContext::new((config, env), identity, address, links, stores);
-        *lock(&shared.copy_check.counters) = counters;
+        *shared.copy_check.counters.lock() = counters;
         if !entities {
             shared.hook_registry.no_members();
         }

@@ -4,18 +4,19 @@
 //! blocked must still lose its shards, so this runtime then blocks as well.
 
 use std::{
-    sync::{Arc, Mutex, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
 use duractor_journal::Env;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use tokio::{
     runtime::{Builder, Handle, Runtime, RuntimeFlavor},
     time::{Instant, sleep},
 };
 
-use crate::support::{locks::lock, task::spawn};
+use crate::support::task::spawn;
 
 /// How often the application's runtime shows that it runs.
 const BEAT_INTERVAL: Duration = Duration::from_millis(500);
@@ -52,7 +53,7 @@ pub(super) fn start(env: &Env) -> Option<Handle> {
         let _owned = owned;
         loop {
             sleep(BEAT_INTERVAL).await;
-            *lock(&beat) = Instant::now();
+            *beat.lock() = Instant::now();
             if metrics.num_alive_tasks() <= 1 {
                 return;
             }
@@ -62,7 +63,7 @@ pub(super) fn start(env: &Env) -> Option<Handle> {
 }
 
 async fn block_with_application(beat: Weak<Mutex<Instant>>, env: Env, workers: usize) {
-    let is_blocked = move || beat.upgrade().is_some_and(|beat| lock(&beat).elapsed() > PATIENCE);
+    let is_blocked = move || beat.upgrade().is_some_and(|beat| beat.lock().elapsed() > PATIENCE);
     loop {
         let began = Instant::now();
         sleep(BEAT_INTERVAL).await;

@@ -1,12 +1,10 @@
 //! The TCP implementation of a cluster node's links.
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use duractor_journal::{Env, Member, Timestamp, Transport};
 use futures_util::{FutureExt, future::BoxFuture};
+use parking_lot::Mutex;
 
 use super::{
     controller::context::ClusterContext,
@@ -23,10 +21,7 @@ use crate::{
         host::{Host, system_resolver},
         link::{Certificates, LinkConfig, LinkTraffic, Links, Security, Validity, expiry_problems},
     },
-    support::{
-        locks::lock,
-        task::{AbortOnDrop, spawn},
-    },
+    support::task::{AbortOnDrop, spawn},
 };
 
 /// The interval between certificate expiry checks.
@@ -94,7 +89,7 @@ impl Discovery for Seeds {
 
 impl TcpConnector {
     fn now(&self) -> Option<Arc<Links>> {
-        lock(&self.now).clone()
+        self.now.lock().clone()
     }
 
     async fn start(&self, me: Member) -> Result<Option<Arc<Links>>, ClusterError> {
@@ -125,9 +120,9 @@ impl Connect for TcpConnector {
         Box::pin(async move {
             self.disconnect().await;
             let links = self.start(me).await?;
-            lock(&self.now).clone_from(&links);
+            self.now.lock().clone_from(&links);
             let reloading = spawn(self.reloader.clone().run(links.clone()).boxed());
-            *lock(&self.reloading) = Some(AbortOnDrop::new(&reloading));
+            *self.reloading.lock() = Some(AbortOnDrop::new(&reloading));
             match links {
                 Some(links) => Ok(links as Arc<dyn Transport>),
                 None => NoNetwork.connect(me).await,
@@ -137,8 +132,8 @@ impl Connect for TcpConnector {
 
     fn disconnect(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            lock(&self.reloading).take();
-            let links = lock(&self.now).take();
+            self.reloading.lock().take();
+            let links = self.now.lock().take();
             if let Some(links) = links {
                 links.shutdown().await;
             }

@@ -25,7 +25,7 @@ use super::{
     },
     protocol::wire::{Operation, Reply, Request},
 };
-use crate::{cluster::model::load::Load, support::locks::lock};
+use crate::cluster::model::load::Load;
 
 /// The polling interval while waiting for progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -148,7 +148,7 @@ impl Cluster {
         let stays =
             |it: Member| others.contains(&it) && shared.reaches(it) && !shared.is_stopping(it);
         let state = shared.state();
-        let is_protected = lock(&shared.witness.status).is_some_and(|it| it.protected);
+        let is_protected = shared.witness.status.lock().is_some_and(|it| it.protected);
         let keeps_quorum = |voters: &BTreeSet<Member>| {
             let staying = voters.iter().filter(|it| stays(**it)).count();
             voters.is_empty() || spare(&state, voters.len(), staying + 1, is_protected) > 0

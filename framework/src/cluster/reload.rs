@@ -1,16 +1,13 @@
 //! Applying changed settings and certificates to a running node or client.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use duractor_journal::{Env, NodeId, Transport};
+use parking_lot::Mutex;
 
 use crate::{
     config::{Config, Reloadable, Watcher},
     net::link::{DenyList, Links, TlsFiles, expiry_problems, is_client},
-    support::locks::lock,
 };
 
 /// The settings in effect, and what keeps the files from taking effect.
@@ -36,7 +33,7 @@ impl Reloader {
 
     /// Returns the configuration in effect, or `None` if no setting has ever changed.
     pub(super) fn reloaded(&self) -> Option<Arc<Config>> {
-        lock(&self.reloaded).clone()
+        self.reloaded.lock().clone()
     }
 
     pub(super) fn config(&self) -> Arc<Config> {
@@ -44,7 +41,7 @@ impl Reloader {
     }
 
     pub(super) fn problems(&self) -> Vec<String> {
-        lock(&self.problems).iter().map(|(about, what)| format!("{about}: {what}")).collect()
+        self.problems.lock().iter().map(|(about, what)| format!("{about}: {what}")).collect()
     }
 
     /// Follows the files until the task is aborted.
@@ -78,7 +75,7 @@ impl Reloader {
         }
         if !changed.is_empty() {
             tracing::info!(keys = changed.join(", "), "reloaded settings");
-            *lock(&self.reloaded) = Some(Arc::new(config));
+            *self.reloaded.lock() = Some(Arc::new(config));
         }
         failure.map(|what| problem("the certificate files", &what))
     }
@@ -105,7 +102,7 @@ impl Reloader {
 
     /// Replaces the problems, and logs those that are new.
     fn report(&self, problems: BTreeMap<String, String>) {
-        let known = std::mem::replace(&mut *lock(&self.problems), problems.clone());
+        let known = std::mem::replace(&mut *self.problems.lock(), problems.clone());
         for (about, what) in problems.iter().filter(|(about, what)| known.get(*about) != Some(what))
         {
             tracing::warn!(about, what, "cluster problem detected");

@@ -10,7 +10,6 @@ use super::{
     planner::split_advice::{SplitAdvice, advise},
     protocol::wire::Operation,
 };
-use crate::support::locks::lock;
 
 impl Cluster {
     /// Splits a shard while it serves commands, and returns the new shard. Can be called on any
@@ -68,7 +67,7 @@ impl Cluster {
     /// Returns the shard that is being split, as far as this node knows.
     #[must_use]
     pub fn splitting(&self) -> Option<ShardId> {
-        *lock(&self.shared.splitting)
+        *self.shared.splitting.lock()
     }
 
     /// Returns the mapping from entities to shards, as far as this node knows.

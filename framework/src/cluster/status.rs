@@ -18,7 +18,6 @@ use super::{
         redundancy::{MAX_DELAY, can_write, spare},
     },
 };
-use crate::support::locks::lock;
 
 /// The status of a cluster, from one node's point of view.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -182,7 +181,7 @@ pub(super) fn status(shared: &ClusterContext) -> ClusterStatus {
     let groups = shared.all_groups();
     let forgetful = forgetful(&groups);
     let survived_here = failures_survived_here(shared, &state, &groups);
-    let witness = *lock(&shared.witness.status);
+    let witness = *shared.witness.status.lock();
     let single_copy = witness.and_then(|_| single_copy(&groups));
     // A failed replica has the role `Outside` until it is restarted.
     let is_local = |group: &GroupStatus| group.role != Role::Outside || group.problem.is_some();
@@ -259,7 +258,7 @@ fn failures_survived_here(
     groups: &[GroupStatus],
 ) -> u32 {
     let impaired: BTreeSet<_> = shared.impaired_here().into_iter().collect();
-    let is_protected = lock(&shared.witness.status).is_some_and(|it| it.protected);
+    let is_protected = shared.witness.status.lock().is_some_and(|it| it.protected);
     let is_writable = can_write(&shared.about());
     let is_fit = |voter: Member| shared.reaches(voter) && (voter != shared.me || is_writable);
     let spares = groups.iter().filter(|group| !group.voters.is_empty()).map(|group| {

@@ -11,14 +11,13 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
 
 use duractor_journal::EntityId;
-
-use crate::support::locks::lock;
+use parking_lot::{Mutex, MutexGuard};
 
 /// The backlogs that a node knows of.
 #[derive(Debug, Default)]
@@ -55,7 +54,7 @@ pub(crate) struct BacklogGuard {
 
 impl Backlogs {
     fn lock_if_any(&self) -> Option<MutexGuard<'_, Table>> {
-        self.any.load(Relaxed).then(|| lock(&self.table))
+        self.any.load(Relaxed).then(|| self.table.lock())
     }
 
     /// Returns the source of the backlog to which a delivery to `receiver` would add.
@@ -73,7 +72,7 @@ impl Backlogs {
 
     /// Records that the outbox of an entity on this node exceeds its limit.
     pub(crate) fn overflow(self: &Arc<Self>, entity: &EntityId) -> BacklogGuard {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         table.overflowing.insert(entity.clone());
         self.any.store(true, Relaxed);
         BacklogGuard { backlogs: self.clone(), source: entity.clone(), is_own: true }
@@ -86,7 +85,7 @@ impl Backlogs {
 
     /// Records that `sender` feeds the backlog of `receiver`, if that still has one.
     pub(crate) fn feed(&self, sender: &EntityId, receiver: &EntityId) {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         if let Some(source) = table.source(receiver).cloned() {
             table.feeding.entry(sender.clone()).or_insert(source);
         }
@@ -99,7 +98,7 @@ impl Backlogs {
         receiver: &EntityId,
         source: &EntityId,
     ) -> Option<BacklogGuard> {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         if table.source(receiver).is_some() {
             return None;
         }
@@ -112,7 +111,7 @@ impl Backlogs {
 impl BacklogGuard {
     /// Records which receiver blocks the source's outbox.
     pub(crate) fn set_blocker(&self, receiver: Option<&EntityId>) {
-        let blockers = &mut lock(&self.backlogs.table).blockers;
+        let blockers = &mut self.backlogs.table.lock().blockers;
         match receiver {
             Some(receiver) => blockers.insert(self.source.clone(), receiver.clone()),
             None => blockers.remove(&self.source),
@@ -122,7 +121,7 @@ impl BacklogGuard {
 
 impl Drop for BacklogGuard {
     fn drop(&mut self) {
-        let mut table = lock(&self.backlogs.table);
+        let mut table = self.backlogs.table.lock();
         if self.is_own {
             table.overflowing.remove(&self.source);
         }

@@ -85,8 +85,7 @@ impl Host {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
-
+    use parking_lot::Mutex;
     use tokio::time::{Instant, timeout};
 
     use super::*;
@@ -104,7 +103,7 @@ mod tests {
     fn host(lookups: Vec<(u64, Option<u16>)>) -> Host {
         let lookups = Mutex::new(lookups.into_iter());
         let resolver: Resolver = Arc::new(move |_| {
-            let (delay, port) = lookups.lock().unwrap().next().expect("no further lookup");
+            let (delay, port) = lookups.lock().next().expect("no further lookup");
             Box::pin(async move {
                 sleep(secs(delay)).await;
                 port.map(|port| vec![at(port)]).ok_or_else(|| "no server responds".to_owned())

@@ -2,16 +2,12 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        Mutex,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
 };
 
 use duractor_journal::Member;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
-
-use crate::support::locks::lock;
 
 /// A node's requests that await a response.
 pub(crate) struct PendingRequests<T> {
@@ -45,7 +41,7 @@ impl<T> PendingRequests<T> {
     pub(crate) fn ask(&self, to: Member, limit: usize) -> Result<PendingRequest<'_, T>, usize> {
         let (sender, response) = oneshot::channel();
         let id = self.next.fetch_add(1, Relaxed);
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         if waiting.len() >= limit {
             return Err(waiting.len());
         }
@@ -57,7 +53,7 @@ impl<T> PendingRequests<T> {
 
     /// Completes a request. The response is ignored unless it comes from the node that was asked.
     pub(crate) fn on_response(&self, from: Member, id: u64, response: T) {
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         if waiting.get(&id).is_some_and(|(asked, _)| *asked == from)
             && let Some((_, sender)) = waiting.remove(&id)
         {
@@ -69,7 +65,7 @@ impl<T> PendingRequests<T> {
 
     /// Fails all requests to a peer whose link was lost.
     pub(crate) fn lost(&self, peer: Member) {
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         let (failed, remaining): (Waiting<T>, _) =
             std::mem::take(&mut *waiting).into_iter().partition(|(_, (to, _))| *to == peer);
         *waiting = remaining;
@@ -81,7 +77,7 @@ impl<T> PendingRequests<T> {
 
 impl<T> Drop for PendingRequest<'_, T> {
     fn drop(&mut self) {
-        lock(&self.pending.waiting).remove(&self.id);
+        self.pending.waiting.lock().remove(&self.id);
     }
 }
 
@@ -111,8 +107,8 @@ mod tests {
         let two = pending.ask(TWO, 9).map_err(|_| ()).expect("below the limit");
         pending.lost(ONE);
         assert_eq!(one.response.try_recv(), Err(oneshot::error::TryRecvError::Closed));
-        assert_eq!(lock(&pending.waiting).len(), 1);
+        assert_eq!(pending.waiting.lock().len(), 1);
         drop(two);
-        assert!(lock(&pending.waiting).is_empty());
+        assert!(pending.waiting.lock().is_empty());
     }
 }

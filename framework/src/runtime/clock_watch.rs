@@ -1,13 +1,9 @@
 //! The node's record of steps of its wall clock.
 
-use std::sync::Mutex;
-
 use duractor_journal::env::Clock;
+use parking_lot::Mutex;
 
-use crate::support::{
-    clock_step::{ClockStep, StepDetector},
-    locks::lock,
-};
+use crate::support::clock_step::{ClockStep, StepDetector};
 
 /// Logs each step of the wall clock once, and remembers the latest backward one.
 #[derive(Debug, Default)]
@@ -28,7 +24,7 @@ impl ClockWatch {
 
     /// Checks for a new step, and returns the latest backward step since the node started.
     pub(crate) fn check(&self, clock: &dyn Clock) -> Option<ClockStep> {
-        let mut watched = lock(&self.0);
+        let mut watched = self.0.lock();
         let Some(step) = watched.detector.check(clock) else { return watched.last_backward };
         let by = step.size();
         let now = step.to.0;

@@ -7,7 +7,7 @@
 use std::{
     collections::VecDeque,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
     },
     time::Duration,
@@ -18,15 +18,13 @@ use duractor_journal::{
     AppendBatch, Appended, EntityId, EventRecord, Imported, Journal, JournalError, NewEvent,
     Position, Seq, Term,
 };
+use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, mpsc},
     time::{Instant, timeout},
 };
 
-use crate::support::{
-    locks::lock,
-    task::{spawn, until},
-};
+use crate::support::task::{spawn, until};
 
 /// How long a feed keeps events, and outlives its last watcher. This covers the time between a
 /// watcher's requests.
@@ -162,7 +160,7 @@ impl Feeds {
         let mut limit = LINGER;
         while !self.remove_if_unused(&entity, &feed) {
             let received = timeout(limit, commits.recv()).await;
-            let mut inner = lock(&feed.inner);
+            let mut inner = feed.inner.lock();
             if let Ok(Some(commit)) = received {
                 inner.add(commit);
                 drop(inner);
@@ -178,7 +176,7 @@ impl Feeds {
 
     fn remove_if_unused(&self, entity: &EntityId, feed: &Feed) -> bool {
         let is_unused = !feed.has_watchers()
-            && lock(&feed.inner).left.is_some_and(|left| left.elapsed() >= LINGER);
+            && feed.inner.lock().left.is_some_and(|left| left.elapsed() >= LINGER);
         // A watcher subscribes under the map's lock.
         is_unused && self.by_entity.remove_if(entity, |_, feed| !feed.has_watchers()).is_some()
     }
@@ -231,7 +229,7 @@ fn size(NewEvent { tags, metadata, payload, .. }: &NewEvent) -> usize {
 impl Subscription {
     /// Returns a number that increases with every write.
     pub(crate) fn version(&self) -> u64 {
-        lock(&self.0.inner).version
+        self.0.inner.lock().version
     }
 
     /// Waits for a write after a version.
@@ -241,7 +239,7 @@ impl Subscription {
 
     /// Returns the events that directly follow `after`, if the feed has them from this epoch.
     pub(crate) fn after(&self, after: Seq, epoch: Term) -> Option<Vec<EventRecord>> {
-        let inner = lock(&self.0.inner);
+        let inner = self.0.inner.lock();
         let next = inner.recent.binary_search_by_key(&after.next(), |record| record.seq).ok()?;
         let is_valid = inner.recent[next].epoch == epoch && !self.0.is_erased.load(SeqCst);
         is_valid.then(|| inner.recent.range(next..).cloned().collect())
@@ -250,7 +248,7 @@ impl Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        lock(&self.0.inner).left = Some(Instant::now());
+        self.0.inner.lock().left = Some(Instant::now());
         self.0.watchers.fetch_sub(1, SeqCst);
     }
 }

@@ -3,17 +3,15 @@
 //! A cluster node can start before its replica of shard 0 has the record. A shard's writer epoch
 //! shows whether there is one to wait for, so nothing ever waits in the original lineage.
 
-use std::sync::{
-    Mutex,
-    atomic::{AtomicBool, Ordering},
-};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use duractor_journal::Term;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::{
     cluster::model::lineage::{LineageState, is_of_later_lineage},
-    support::{locks::lock, task::until},
+    support::task::until,
 };
 
 #[derive(Default)]
@@ -28,7 +26,7 @@ pub(crate) struct LineageWatch {
 
 impl LineageWatch {
     pub(crate) fn state(&self) -> LineageState {
-        *lock(&self.state)
+        *self.state.lock()
     }
 
     pub(crate) fn is_known(&self) -> bool {
@@ -41,7 +39,7 @@ impl LineageWatch {
 
     /// Stores a state that was read. `is_current` means that no later lineage can be recorded.
     pub(crate) fn update(&self, state: LineageState, is_current: bool) {
-        let mut known = lock(&self.state);
+        let mut known = self.state.lock();
         if !self.is_settled() {
             *known = state;
             self.is_known.fetch_or(is_current, Ordering::Release);

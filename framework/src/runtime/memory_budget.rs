@@ -5,14 +5,12 @@
 //! budget reacts to growth rather than to the level alone. If the application has always used more
 //! than half of the limit, the budget applies to twice the remainder.
 
-use std::sync::{
-    Mutex,
-    atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
-};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use duractor_journal::env::{Memory, Offload};
+use parking_lot::Mutex;
 
-use crate::{entity::error::AskError, support::locks::lock};
+use crate::entity::error::AskError;
 
 /// The longest time between two measurements while the node is in use.
 pub(crate) const SAMPLE_INTERVAL_MS: u64 = 50;
@@ -129,7 +127,7 @@ impl MemoryBudget {
         let is_due = |next| (now >= next).then_some(now + SAMPLE_INTERVAL_MS);
         self.next_sample_ms.fetch_update(Relaxed, Relaxed, is_due).ok()?;
         let Memory { used, limit } = self.measure(process)?;
-        let mut learned = lock(&self.learned);
+        let mut learned = self.learned.lock();
         let Learned { limit: last_limit, least_used, growth } = learned.get_or_insert_with(|| {
             tracing::info!(used, limit, "memory limit determined");
             Learned { limit, least_used: used, growth: None }

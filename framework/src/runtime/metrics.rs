@@ -11,8 +11,10 @@ pub(crate) mod series;
 use std::{
     collections::BTreeSet,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, Mutex, OnceLock},
+    sync::{Arc, OnceLock},
 };
+
+use parking_lot::Mutex;
 
 use self::{
     collect::Collector,
@@ -22,7 +24,6 @@ use crate::{
     cluster::Cluster,
     entity::erased_effect::panic_text,
     runtime::node_context::{AllKinds, NodeContext},
-    support::locks::lock,
 };
 
 /// The source of a node's metrics.
@@ -67,7 +68,7 @@ impl Metrics {
         if self.muted.get().is_some() {
             return;
         }
-        let mut published = lock(&self.published);
+        let mut published = self.published.lock();
         let publish =
             || metrics::with_recorder(|to| recorder::publish(to, self.series(), &published));
         // The recorder is application code. A panic on the node's actor would silently stop every

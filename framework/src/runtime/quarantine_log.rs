@@ -1,11 +1,10 @@
 //! The entities that this node has quarantined most recently, for the stream of cluster events.
 
-use std::sync::{Mutex, MutexGuard};
-
 use duractor_journal::EntityId;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-use crate::support::{locks::lock, ring::Ring};
+use crate::support::ring::Ring;
 
 type Entries = Ring<(Instant, EntityId), 256>;
 
@@ -19,6 +18,6 @@ impl QuarantineLog {
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, Entries> {
-        lock(&self.0)
+        self.0.lock()
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, MutexGuard, OnceLock},
+    sync::OnceLock,
     time::Duration,
 };
 
@@ -11,13 +11,11 @@ use duractor_journal::{
     encryption::KeyUsage,
     follow::{Backlog, Filter},
 };
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::{sync::Notify, time::Instant};
 
-use crate::{
-    config::ProjectionsSection,
-    support::{locks::lock, task::until},
-};
+use crate::{config::ProjectionsSection, support::task::until};
 
 /// One registered version of a projection.
 #[derive(Debug, Clone)]
@@ -150,7 +148,7 @@ impl Changes<'_> {
     /// Waits for a signal that this subscription has not seen.
     pub(crate) async fn changed(&mut self) {
         let (readers, seen) = (self.readers, self.seen);
-        let signals = || Some(lock(&readers.table).signals).filter(|signals| *signals != seen);
+        let signals = || Some(readers.table.lock().signals).filter(|signals| *signals != seen);
         self.seen = until(&readers.ordered, signals).await;
     }
 }
@@ -158,11 +156,11 @@ impl Changes<'_> {
 impl Readers {
     /// Subscribes to the signals from now on.
     pub(crate) fn changes(&self) -> Changes<'_> {
-        Changes { readers: self, seen: lock(&self.table).signals }
+        Changes { readers: self, seen: self.table.lock().signals }
     }
 
     pub(crate) fn deferred(&self) -> MutexGuard<'_, BTreeMap<EntityId, Deferred>> {
-        lock(&self.deferred)
+        self.deferred.lock()
     }
 
     /// Sets the settings and the registered projections. Only the first call has an effect.
@@ -191,12 +189,12 @@ impl Readers {
 
     /// Returns the controls, if they were read since the node started.
     pub(crate) fn controls(&self) -> Option<Controls> {
-        lock(&self.table).controls.clone()
+        self.table.lock().controls.clone()
     }
 
     /// Stores controls, unless newer ones are known.
     pub(crate) fn adopt(&self, controls: Controls) {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         if table.controls.as_ref().is_none_or(|known| known.revision < controls.revision) {
             table.controls = Some(controls);
             drop(table);
@@ -206,7 +204,7 @@ impl Readers {
 
     /// Makes the workers check what they should do.
     pub(crate) fn announce(&self) {
-        lock(&self.table).signals += 1;
+        self.table.lock().signals += 1;
         self.ordered.notify_waiters();
         self.progressed.notify_waiters();
     }
@@ -214,7 +212,7 @@ impl Readers {
     /// Returns the version of a projection that readers see, or 0 if there is none yet.
     pub(crate) fn active(&self, name: &str) -> u32 {
         let Some(oldest) = self.all().iter().find(|it| it.name == name) else { return 0 };
-        let table = lock(&self.table);
+        let table = self.table.lock();
         let recorded = match oldest.is_local {
             true => table.active_here.get(name),
             false => table.controls.as_ref().and_then(|it| it.active.get(name)),
@@ -226,7 +224,7 @@ impl Readers {
     /// Sets the active version of a projection with a local sink. With `only_first`, a version that
     /// is already set stays.
     pub(crate) fn set_active_here(&self, name: &'static str, version: u32, only_first: bool) {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         let known = table.active_here.get(name).copied();
         if known != Some(version) && !(only_first && known.is_some()) {
             table.active_here.insert(name, version);
@@ -237,12 +235,12 @@ impl Readers {
 
     /// Announces that a version with a local sink is about to take over.
     pub(crate) fn announce_takeover(&self, name: &'static str, version: u32) {
-        lock(&self.table).announced_here.insert(name, version);
+        self.table.lock().announced_here.insert(name, version);
     }
 
     /// Returns the versions of a projection that have announced a takeover.
     pub(crate) fn announced(&self, name: &str) -> BTreeSet<u32> {
-        let table = lock(&self.table);
+        let table = self.table.lock();
         let recorded = table.controls.iter().filter_map(|it| it.announced.get(name)).flatten();
         recorded.chain(table.announced_here.get(name)).copied().collect()
     }
@@ -261,20 +259,20 @@ impl Readers {
         shard: ShardId,
         read: impl FnOnce(&Report) -> T,
     ) -> T {
-        match lock(&self.table).reports.get(&(of.name, of.version, shard)) {
+        match self.table.lock().reports.get(&(of.name, of.version, shard)) {
             Some(report) => read(report),
             None => read(&Report::default()),
         }
     }
 
     pub(crate) fn update(&self, of: &Reader, shard: ShardId, change: impl FnOnce(&mut Report)) {
-        change(lock(&self.table).reports.entry((of.name, of.version, shard)).or_default());
+        change(self.table.lock().reports.entry((of.name, of.version, shard)).or_default());
         self.progressed.notify_waiters();
     }
 
     /// Stores the current members' answers. A member that did not answer keeps its last one.
     pub(crate) fn set_peers(&self, answers: Vec<(Member, Option<Vec<NamedReport>>)>) {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         let mut known = table.peers.take().unwrap_or_default();
         let merge =
             |(member, answer): (_, Option<_>)| (member, answer.or(known.remove(&member).flatten()));
@@ -295,7 +293,7 @@ impl Readers {
             if !reader.is_local {
                 return here;
             }
-            let table = lock(&self.table);
+            let table = self.table.lock();
             let Some(peers) = &table.peers else { return Position::ZERO };
             let there = peers.values().map(|reports| {
                 let Some(reports) = reports else { return Position::ZERO };

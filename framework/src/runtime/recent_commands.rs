@@ -7,20 +7,15 @@
 
 use std::{
     mem,
-    sync::{
-        Mutex,
-        atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
 
 use duractor_journal::EntityId;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::{
-    entity::rejection::Rejection,
-    support::{hash::mix, locks::lock},
-};
+use crate::{entity::rejection::Rejection, support::hash::mix};
 
 /// A report covers the current window and the previous one.
 const WINDOW_MS: u64 = 10_000;
@@ -95,7 +90,7 @@ impl Sampler {
         if rank < halvings.load(Relaxed) && self.window_at(now) <= self.window.load(Relaxed) {
             return;
         }
-        let mut kept = lock(&self.kept);
+        let mut kept = self.kept.lock();
         self.advance(&mut kept, now);
         let sample = &mut kept.current[class];
         let failure = failure.map(|reason| Rejection::ALL[reason as usize].1);
@@ -111,7 +106,7 @@ impl Sampler {
 
     pub(crate) fn report(&self) -> RecentCommands {
         let now = Instant::now();
-        let mut kept = lock(&self.kept);
+        let mut kept = self.kept.lock();
         self.advance(&mut kept, now);
         let began = Duration::from_millis(self.window_at(now).saturating_sub(1) * WINDOW_MS);
         let mut commands = self.weigh(kept.current.clone());

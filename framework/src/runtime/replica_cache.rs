@@ -6,18 +6,13 @@
 //! a shard preload its hottest entities. When an entity starts on this node, it takes over its
 //! replica state and replays only the newest events.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use duractor_journal::{EntityId, Seq};
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 
-use crate::{
-    entity::{erased_effect::BoxEnvelope, state_machine::StateMachine},
-    support::locks::lock,
-};
+use crate::entity::{erased_effect::BoxEnvelope, state_machine::StateMachine};
 
 /// The maximum number of cached states per kind. Above it, the least recently used is evicted.
 const MAX_ENTRIES: usize = 1024;
@@ -51,7 +46,7 @@ struct Entry {
 impl ReplicaCache {
     /// Returns an entity's replica state, creating it if needed. `now` is in milliseconds.
     pub(crate) fn get(&self, id: &EntityId, now: u64) -> ReplicaState {
-        let mut entries = lock(&self.entries);
+        let mut entries = self.entries.lock();
         if let Some(entry) = entries.get_mut(id) {
             entry.used = now;
             return entry.replica_state.clone();
@@ -69,12 +64,12 @@ impl ReplicaCache {
 
     /// Removes an entity's replica state and returns it, unless it is being read.
     pub(crate) fn take(&self, id: &EntityId) -> Option<Box<StateMachine>> {
-        let Entry { replica_state, .. } = lock(&self.entries).remove(id)?;
+        let Entry { replica_state, .. } = self.entries.lock().remove(id)?;
         replica_state.try_lock().ok()?.take()
     }
 
     /// Evicts states that have not been used recently.
     pub(crate) fn sweep(&self, now: u64) {
-        lock(&self.entries).retain(|_, entry| entry.used + KEEP_MS > now);
+        self.entries.lock().retain(|_, entry| entry.used + KEEP_MS > now);
     }
 }

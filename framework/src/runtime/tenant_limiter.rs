@@ -2,16 +2,14 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        Mutex,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::{config::TenantsSection, support::locks::lock};
+use crate::config::TenantsSection;
 
 /// The most buckets. While all are in use, further tenants are not limited.
 const MAX_BUCKETS: usize = 1 << 16;
@@ -48,7 +46,7 @@ struct State {
 impl TenantLimiter {
     /// Replaces the limits, and fills all buckets.
     pub(crate) fn configure(&self, settings: &TenantsSection) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let overrides = settings.overrides.iter();
         state.overrides = overrides.map(|it| (it.tenant.to_string(), it.commands_per_s)).collect();
         state.commands_per_s = settings.commands_per_s;
@@ -72,7 +70,7 @@ impl TenantLimiter {
     /// One token admits them all and leaves the bucket in debt, so a group that is larger than the
     /// burst is not rejected forever.
     pub(crate) fn admit(&self, tenant: &str, commands: u32, now: Instant) -> Result<(), Duration> {
-        let state = &mut *lock(&self.state);
+        let state = &mut *self.state.lock();
         let rate = state.overrides.get(tenant).copied().unwrap_or(state.commands_per_s);
         let Some(interval) = Duration::from_secs(1).checked_div(rate) else { return Ok(()) };
         if state.swept.is_none_or(|swept| now >= swept + SWEEP_INTERVAL) {
@@ -96,7 +94,7 @@ impl TenantLimiter {
 
     /// Returns the number of rejections for each label.
     pub(crate) fn rejections(&self) -> Vec<(String, u64)> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let others = (OTHERS.to_owned(), state.other_rejections);
         state.rejections.clone().into_iter().chain([others]).collect()
     }
@@ -138,11 +136,11 @@ mod tests {
         for tenant in (0..MAX_BUCKETS + 10).map(|n| n.to_string()) {
             assert_eq!(limiter.admit(&tenant, 1, start), Ok(()));
         }
-        assert_eq!(lock(&limiter.state).full_at.len(), MAX_BUCKETS);
+        assert_eq!(limiter.state.lock().full_at.len(), MAX_BUCKETS);
         assert!((0..150).all(|n| limiter.admit(&n.to_string(), 1, start).is_err()));
         let rejections = limiter.rejections();
         assert_eq!(rejections[MAX_LABELS..], [(OTHERS.to_owned(), 50)]);
         assert_eq!(limiter.admit("0", 1, start + SWEEP_INTERVAL), Ok(()));
-        assert_eq!(lock(&limiter.state).full_at.len(), 1);
+        assert_eq!(limiter.state.lock().full_at.len(), 1);
     }
 }

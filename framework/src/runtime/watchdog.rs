@@ -8,20 +8,19 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
 };
 
 use duractor_journal::{EntityId, Env};
+use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, oneshot},
     time::{Instant, sleep},
 };
 use tracing::{Dispatch, Instrument, instrument::WithSubscriber, subscriber::NoSubscriber};
-
-use crate::support::locks::lock;
 
 /// The number of slots. Activities on more threads than this at once are not watched.
 const SLOTS: usize = 128;
@@ -93,7 +92,7 @@ pub(crate) struct Watched<'a>(Option<&'a Slot>);
 impl Drop for Watched<'_> {
     fn drop(&mut self) {
         if let Some(slot) = self.0 {
-            lock(&slot.0).running = None;
+            slot.0.lock().running = None;
         }
     }
 }
@@ -113,7 +112,7 @@ impl Watchdog {
     pub(crate) fn watch(&self, entity: &EntityId, activity: Activity) -> Watched<'_> {
         let first = FIRST_SLOT.with(|first| *first);
         let slot = (first..first + SLOTS).map(|at| &self.slots[at % SLOTS]).find(|slot| {
-            let mut state = lock(&slot.0);
+            let mut state = slot.0.lock();
             let is_free = state.running.is_none();
             if is_free {
                 state.turn += 1;
@@ -188,7 +187,7 @@ impl Sampler {
         let before = std::mem::take(&mut self.seen);
         let mut blocked = Vec::new();
         for (at, slot) in watchdog.slots.iter().enumerate() {
-            let state = lock(&slot.0);
+            let state = slot.0.lock();
             let Some(running) = &state.running else { continue };
             let earlier = before.get(&(at, state.turn)).copied().unwrap_or(0);
             self.seen.insert((at, state.turn), earlier + 1);

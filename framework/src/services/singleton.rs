@@ -14,13 +14,14 @@ use std::{
     future::Future,
     panic::AssertUnwindSafe,
     sync::{
-        Arc, Mutex, Weak,
+        Arc, Weak,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
 };
 
 use duractor_journal::{EntityId, InvalidId, Position, ShardId, Tenant, Term, Timestamp};
 use futures_util::{FutureExt, future::BoxFuture};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
@@ -46,7 +47,6 @@ use crate::{
     },
     support::{
         listing::{Listed, Listing},
-        locks::lock,
         task::{AbortOnDrop, Backoff, spawn},
     },
 };
@@ -232,12 +232,12 @@ impl Singleton {
     /// event at this [position](crate::Committed::position). For any other position it is empty.
     #[must_use]
     pub fn event_metadata(&self, position: Position) -> Metadata {
-        let projected = lock(&self.projected);
+        let projected = self.projected.lock();
         projected.get(&position).cloned().unwrap_or_default()
     }
 
     pub(crate) fn set_event_metadata(&self, metadata: BTreeMap<Position, Metadata>) {
-        *lock(&self.projected) = metadata;
+        *self.projected.lock() = metadata;
     }
 
     /// Returns the singleton's name.

@@ -30,7 +30,7 @@
 use std::{
     mem,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc,
         atomic::{
             AtomicBool, AtomicU64, AtomicUsize,
             Ordering::{AcqRel, Acquire, SeqCst},
@@ -40,12 +40,10 @@ use std::{
 };
 
 use duractor_journal::{JournalError, Member, ShardId, Term};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::Notify, time::Instant};
 
-use crate::{
-    entity::error::AskError,
-    support::{locks::lock, task::until},
-};
+use crate::{entity::error::AskError, support::task::until};
 
 /// This node's ownership state for one shard.
 #[derive(Default)]
@@ -164,7 +162,7 @@ impl ShardOwnership {
 
     /// Begins or ends a pause. The end of the epoch also ends it.
     pub(crate) fn set_paused(&self, is_paused: bool) {
-        let inner = lock(&self.inner);
+        let inner = self.inner.lock();
         self.is_paused.store(is_paused && self.epoch().is_some(), SeqCst);
         drop(inner);
         self.changed.notify_waiters();
@@ -183,7 +181,7 @@ impl ShardOwnership {
 
     /// Returns when this node became the owner, or `now` if that is unknown.
     pub(crate) fn since(&self, now: Instant) -> Instant {
-        lock(&self.inner).since.map_or(now, |since| since.min(now))
+        self.inner.lock().since.map_or(now, |since| since.min(now))
     }
 
     /// Returns whether this node owns the shard under this epoch.
@@ -197,20 +195,20 @@ impl ShardOwnership {
         if self.epoch().is_some() {
             return Ok(());
         }
-        let OwnershipState::Other { leader } = lock(&self.inner).state else { return Ok(()) };
+        let OwnershipState::Other { leader } = self.inner.lock().state else { return Ok(()) };
         Err(AskError::NotOwner { shard: self.shard, leader })
     }
 
     /// Returns the shard's leader according to the local replica, if it is another node.
     pub(crate) fn known_leader(&self) -> Option<Member> {
-        let OwnershipState::Other { leader } = lock(&self.inner).state else { return None };
+        let OwnershipState::Other { leader } = self.inner.lock().state else { return None };
         leader
     }
 
     /// Returns the error for a request that fails because this node is not the owner, or is the
     /// owner under a different epoch.
     pub(crate) fn not_owner(&self) -> JournalError {
-        let state = lock(&self.inner).state;
+        let state = self.inner.lock().state;
         self.not_leader_error(state)
     }
 
@@ -230,7 +228,7 @@ impl ShardOwnership {
 
     /// Returns the current ownership, or `None` while the shard is being claimed or handed off.
     fn now(&self) -> Option<Result<OwnershipEpoch, AskError>> {
-        let inner = lock(&self.inner);
+        let inner = self.inner.lock();
         match inner.state {
             OwnershipState::Held { term } => {
                 let epoch = Term(self.epoch.load(Acquire));
@@ -250,7 +248,7 @@ impl ShardOwnership {
 
     /// Waits until the shard is being handed off, and returns an error that names the next owner.
     pub(crate) async fn handoff_started(&self) -> AskError {
-        let leaving = || match lock(&self.inner).state {
+        let leaving = || match self.inner.lock().state {
             OwnershipState::Leaving { to } => {
                 Some(AskError::NotOwner { shard: self.shard, leader: Some(to) })
             }
@@ -296,7 +294,7 @@ impl ShardOwnership {
     /// Records that this node leads under `term` and must claim the shard. Returns `Err` if that is
     /// already known.
     pub(crate) fn mine(&self, term: Term) -> Result<Option<Term>, ()> {
-        let inner = lock(&self.inner);
+        let inner = self.inner.lock();
         match inner.state {
             OwnershipState::Claiming { term: known } | OwnershipState::Held { term: known }
                 if known == term =>
@@ -309,7 +307,7 @@ impl ShardOwnership {
 
     /// Returns whether the shard is being claimed under this term.
     pub(crate) fn is_claiming(&self, term: Term) -> bool {
-        lock(&self.inner).state == OwnershipState::Claiming { term }
+        self.inner.lock().state == OwnershipState::Claiming { term }
     }
 
     /// Records the machine's total suspended time before a claim is sent.
@@ -326,7 +324,7 @@ impl ShardOwnership {
     /// Records a successful claim. Returns `false` if the shard is no longer being claimed under
     /// `term`.
     pub(crate) fn claimed(&self, term: Term, epoch: Term) -> bool {
-        let mut inner = lock(&self.inner);
+        let mut inner = self.inner.lock();
         if inner.state != (OwnershipState::Claiming { term }) {
             return false;
         }
@@ -337,13 +335,13 @@ impl ShardOwnership {
 
     /// Records that another node leads, or that none does.
     pub(crate) fn other(&self, leader: Option<Member>) -> Option<Term> {
-        self.change(lock(&self.inner), OwnershipState::Other { leader }, 0)
+        self.change(self.inner.lock(), OwnershipState::Other { leader }, 0)
     }
 
     /// Records that this node is handing the shard off. Queued commands are kept for the next
     /// owner.
     pub(crate) fn leaving(&self, to: Member) -> Option<Term> {
-        self.change(lock(&self.inner), OwnershipState::Leaving { to }, 0)
+        self.change(self.inner.lock(), OwnershipState::Leaving { to }, 0)
     }
 
     /// Records that the journal has a newer epoch, or may have one.
@@ -352,7 +350,7 @@ impl ShardOwnership {
     /// `Err` if ownership never changes, which means that another writer must have taken over the
     /// journal itself.
     pub(crate) fn fenced(&self, epoch: Term) -> Result<Option<Term>, ()> {
-        let inner = lock(&self.inner);
+        let inner = self.inner.lock();
         match inner.state {
             OwnershipState::Held { term: Term(0) } if self.is_held(epoch) => Err(()),
             OwnershipState::Held { term } if self.is_held(epoch) => {
@@ -366,7 +364,7 @@ impl ShardOwnership {
     /// Ends an epoch voluntarily. Returns the term under which to claim the shard again, unless the
     /// epoch had already ended.
     pub(crate) fn reclaim(&self, epoch: Term) -> Option<Term> {
-        let inner = lock(&self.inner);
+        let inner = self.inner.lock();
         let OwnershipState::Held { term } = inner.state else { return None };
         self.is_held(epoch).then(|| self.change(inner, OwnershipState::Claiming { term }, 0))?;
         Some(term)
@@ -405,7 +403,7 @@ impl ShardOwnership {
         reader: Arc<dyn Reader>,
         generation: u32,
     ) -> Result<JoinedRound, JournalError> {
-        let mut inner = lock(&self.inner);
+        let mut inner = self.inner.lock();
         if !self.is_held(epoch) {
             drop(inner);
             return Err(self.not_owner());
@@ -424,7 +422,7 @@ impl ShardOwnership {
     /// Completes a round. If more readers are waiting, returns the next round, which the caller
     /// must run.
     pub(crate) fn finished(&self, round: u64, result: &Result<(), JournalError>) -> Option<u64> {
-        let mut inner = lock(&self.inner);
+        let mut inner = self.inner.lock();
         let reads = &mut inner.reads;
         if !reads.running || reads.round != round {
             // The round was abandoned, and its readers were already notified.

@@ -4,20 +4,15 @@
 //! They finish while the node still owns the shard, so no other node runs them at the same time and
 //! their last commands still get replies.
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use tokio::{
     sync::Notify,
     time::{Instant, timeout_at},
 };
 
-use crate::support::{
-    locks::lock,
-    task::{deadline, until},
-};
+use crate::support::task::{deadline, until};
 
 /// The number of running singletons of a shard, and whether they were asked to finish.
 #[derive(Default)]
@@ -39,7 +34,7 @@ struct Inner {
 
 impl SingletonTracker {
     fn change<T>(&self, change: impl FnOnce(&mut Inner) -> T) -> T {
-        let changed = change(&mut lock(&self.inner));
+        let changed = change(&mut self.inner.lock());
         self.changed.notify_waiters();
         changed
     }
@@ -47,7 +42,7 @@ impl SingletonTracker {
     /// Waits until a singleton may start. It counts as running until the returned guard is dropped.
     pub(crate) async fn begin(self: &Arc<Self>) -> Running {
         let begin = || {
-            let mut inner = lock(&self.inner);
+            let mut inner = self.inner.lock();
             let free = inner.endings == 0;
             inner.running += usize::from(free);
             free.then(|| Running(self.clone()))
@@ -57,12 +52,12 @@ impl SingletonTracker {
 
     /// Returns whether the singletons were asked to finish.
     pub(crate) fn is_ending(&self) -> bool {
-        lock(&self.inner).endings > 0
+        self.inner.lock().endings > 0
     }
 
     /// Returns whether singletons are still finishing and the deadline has not passed.
     pub(crate) fn are_finishing(&self) -> bool {
-        let inner = lock(&self.inner);
+        let inner = self.inner.lock();
         inner.running > 0 && inner.by.is_some_and(|by| Instant::now() < by)
     }
 
@@ -88,7 +83,7 @@ pub(crate) struct Running(Arc<SingletonTracker>);
 
 impl Drop for Running {
     fn drop(&mut self) {
-        let mut inner = lock(&self.0.inner);
+        let mut inner = self.0.inner.lock();
         inner.running -= 1;
         let is_awaited = inner.endings > 0;
         drop(inner);
@@ -107,7 +102,7 @@ pub(crate) struct Ending {
 impl Ending {
     /// Waits until the singletons have finished. Returns `false` if the deadline passes first.
     pub(crate) async fn finished(&self) -> bool {
-        let none = || (lock(&self.runs.inner).running == 0).then_some(());
+        let none = || (self.runs.inner.lock().running == 0).then_some(());
         timeout_at(self.by, until(&self.runs.changed, none)).await.is_ok()
     }
 }

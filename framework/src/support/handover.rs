@@ -3,15 +3,14 @@
 use std::{
     mem,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, Mutex},
+    sync::Arc,
 };
 
+use parking_lot::Mutex;
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
     task::yield_now,
 };
-
-use super::locks::lock;
 
 /// Handles items in order on the runtime on which it was created.
 ///
@@ -31,7 +30,7 @@ impl<T: Send + 'static> Handover<T> {
 
     /// Handles an item after the earlier ones. On the home runtime, that is usually at once.
     pub(crate) fn pass(self: &Arc<Self>, item: T) {
-        let mut queue = lock(&self.queue);
+        let mut queue = self.queue.lock();
         if let Some(queue) = &mut *queue {
             return queue.push(item);
         }
@@ -53,7 +52,7 @@ impl<T: Send + 'static> Handover<T> {
     async fn drain(self: Arc<Self>) {
         loop {
             let items = {
-                let mut queue = lock(&self.queue);
+                let mut queue = self.queue.lock();
                 queue.take_if(|items| items.is_empty());
                 queue.as_mut().map(mem::take)
             };
@@ -62,7 +61,7 @@ impl<T: Send + 'static> Handover<T> {
                 // The panic is logged, and the later items must not be lost with it.
                 let _ = catch_unwind(AssertUnwindSafe(|| (self.handle)(item)));
             }
-            if lock(&self.queue).as_ref().is_some_and(|items| !items.is_empty()) {
+            if self.queue.lock().as_ref().is_some_and(|items| !items.is_empty()) {
                 yield_now().await;
             }
         }

@@ -1,11 +1,8 @@
 //! An ordered table whose entries last as long as their guards.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
-use crate::support::locks::lock;
+use parking_lot::Mutex;
 
 /// A table of things that currently exist. A key can occur more than once.
 pub(crate) struct Listing<K, V>(Mutex<Entries<K, V>>);
@@ -32,7 +29,7 @@ impl<K: Ord, V> Listing<K, V> {
     where
         K: Clone,
     {
-        let mut entries = lock(&self.0);
+        let mut entries = self.0.lock();
         entries.added += 1;
         let key = (key, entries.added);
         entries.by_key.insert(key.clone(), value);
@@ -41,18 +38,18 @@ impl<K: Ord, V> Listing<K, V> {
 
     /// Returns the number of entries.
     pub(crate) fn count(&self) -> usize {
-        lock(&self.0).by_key.len()
+        self.0.lock().by_key.len()
     }
 
     /// Maps the entries in key order, and keeps the results that are `Some`.
     pub(crate) fn select<T>(&self, mut select: impl FnMut(&K, &V) -> Option<T>) -> Vec<T> {
-        lock(&self.0).by_key.iter().filter_map(|((key, _), value)| select(key, value)).collect()
+        self.0.lock().by_key.iter().filter_map(|((key, _), value)| select(key, value)).collect()
     }
 }
 
 impl<K: Ord, V> Listed<K, V> {
     pub(crate) fn update(&self, change: impl FnOnce(&mut V)) {
-        if let Some(value) = lock(&self.listing.0).by_key.get_mut(&self.key) {
+        if let Some(value) = self.listing.0.lock().by_key.get_mut(&self.key) {
             change(value);
         }
     }
@@ -60,6 +57,6 @@ impl<K: Ord, V> Listed<K, V> {
 
 impl<K: Ord, V> Drop for Listed<K, V> {
     fn drop(&mut self) {
-        lock(&self.listing.0).by_key.remove(&self.key);
+        self.listing.0.lock().by_key.remove(&self.key);
     }
 }

@@ -8,15 +8,11 @@
 //! From then on, only as many commands may be open as keep the queue one interval long. The limit
 //! ends once it has rejected nothing for some seconds.
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use duractor_journal::Member;
+use parking_lot::Mutex;
 use tokio::time::Instant;
-
-use super::locks::lock;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 /// The number of intervals without a rejection after which a limit ends. Callers on a busy runtime
@@ -96,7 +92,7 @@ impl LoadShedder {
             Owner::Remote(None) => 1,
             Owner::Remote(Some(member)) => 2 + member.node.0 as usize % (OWNERS - 2),
         }];
-        lock(queue).admit(now)?;
+        queue.lock().admit(now)?;
         Ok(Admitted { queue: queue.clone(), began: now, timeout, is_success: false })
     }
 }
@@ -116,7 +112,7 @@ impl Admitted {
 impl Drop for Admitted {
     fn drop(&mut self) {
         let (latency, is_success) = (self.began.elapsed(), self.is_success);
-        let Queue { open, interval, .. } = &mut *lock(&self.queue);
+        let Queue { open, interval, .. } = &mut *self.queue.lock();
         *open -= 1;
         interval.succeeded += usize::from(is_success);
         if (is_success || latency.div_duration_f64(self.timeout) >= NEARLY_EXPIRED)

@@ -1,4 +1,4 @@
-//! Layer 1: task and lock helpers, detection of clock steps, and test instrumentation.
+//! Layer 1: task helpers, detection of clock steps, and test instrumentation.
 
 pub(crate) mod clock_step;
 pub(crate) mod counted;
@@ -9,7 +9,6 @@ pub(crate) mod hash;
 pub(crate) mod lease_clock;
 pub(crate) mod listing;
 pub(crate) mod load_shedder;
-pub(crate) mod locks;
 #[cfg(feature = "planted")]
 #[doc(hidden)]
 pub mod planted;

@@ -2,7 +2,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
     time::Duration,
@@ -14,6 +14,7 @@ use duractor_journal::{
     shard_map::{PerShard, SharedShardMap},
     wait::until,
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::Notify, time::Instant};
 
 use crate::{
@@ -80,10 +81,6 @@ pub(crate) struct ShardView {
     pub(crate) registered: Seq,
 }
 
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Session {
     pub(crate) fn new(
         database: Arc<dyn Database>,
@@ -124,7 +121,7 @@ impl Session {
 
     /// Returns the view, after dropping the leases if they have expired.
     pub(crate) fn view(&self) -> MutexGuard<'_, View> {
-        let mut view = lock(&self.view);
+        let mut view = self.view.lock();
         let has_expired = |(until, suspended): &mut (Instant, Duration)| {
             Instant::now() >= *until
                 || self.env.clock.suspended() > *suspended

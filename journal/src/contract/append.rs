@@ -123,14 +123,14 @@ pub async fn completions_come_in_commit_order<P: Provider>(provider: &P) {
         let finished = if n == 99 { all_completed.take() } else { None };
         let done = move |result: Result<crate::Appended, JournalError>| {
             let position = result.map(|appended| appended.position);
-            completed.lock().expect("not poisoned").push((n, position));
+            completed.lock().push((n, position));
             // Only the last completion has the sender.
             finished.map(|finished| finished.send(()));
         };
         kit.journal().submit(batch, Box::new(done));
     }
     wait.await.expect("the last completion is called");
-    let completed = std::mem::take(&mut *completed.lock().expect("not poisoned"));
+    let completed = std::mem::take(&mut *completed.lock());
     let mut before = Position::ZERO;
     assert_eq!(completed.len(), 100, "each completion is called once");
     for (index, (n, position)) in completed.into_iter().enumerate() {

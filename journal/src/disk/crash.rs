@@ -5,8 +5,10 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard},
+    sync::Arc,
 };
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{Disk, DiskFile, DiskLock};
 
@@ -182,7 +184,7 @@ pub struct CrashDisk(Arc<Mutex<State>>);
 
 impl CrashDisk {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("not poisoned")
+        self.0.lock()
     }
 
     /// Replaces the injected fault and resets the operation count.

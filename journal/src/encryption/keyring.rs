@@ -10,10 +10,11 @@ use std::{
     collections::{BTreeMap, btree_map::Entry},
     fmt,
     panic::{RefUnwindSafe, UnwindSafe},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use zeroize::Zeroizing;
 
@@ -97,19 +98,19 @@ impl Keyring {
     /// Returns the key that encrypts new data.
     #[must_use]
     pub fn current(&self) -> KeyId {
-        self.state().provided[0]
+        self.0.state.lock().provided[0]
     }
 
     /// Returns the keys that the provider last returned, the current one first.
     #[must_use]
     pub fn key_ids(&self) -> Vec<KeyId> {
-        self.state().provided.clone()
+        self.0.state.lock().provided.clone()
     }
 
     /// Returns why the latest reload failed, if it did.
     #[must_use]
     pub fn problem(&self) -> Option<EncryptionError> {
-        self.state().problem.clone()
+        self.0.state.lock().problem.clone()
     }
 
     /// Asks the provider for its keys again. If the first key has changed, a node that uses this
@@ -119,10 +120,10 @@ impl Keyring {
     ///
     /// Fails like [`new`](Self::new). The previous keys then stay in use.
     pub fn reload(&self) -> Result<(), EncryptionError> {
-        let _reloading = self.0.reloading.lock().unwrap_or_else(PoisonError::into_inner);
+        let _reloading = self.0.reloading.lock();
         let before = self.key_ids();
         let loaded = self.load();
-        let known = std::mem::replace(&mut self.state().problem, loaded.clone().err());
+        let known = std::mem::replace(&mut self.0.state.lock().problem, loaded.clone().err());
         match &loaded {
             Err(error) if known.as_ref() != Some(error) => {
                 tracing::warn!(%error, "cannot reload the encryption keys; the previous ones stay in use");
@@ -206,7 +207,7 @@ impl Keyring {
 
     fn wrap(&self, bytes: &[u8; KEY_BYTES]) -> (KeyId, [u8; WRAPPED_BYTES]) {
         let master = {
-            let state = self.state();
+            let state = self.0.state.lock();
             state.known[&state.provided[0]].clone()
         };
         let mut wrapped = [0; WRAPPED_BYTES];
@@ -231,7 +232,7 @@ impl Keyring {
         needed: KeyId,
         wrapped: &[u8],
     ) -> Result<Zeroizing<[u8; KEY_BYTES]>, EncryptionError> {
-        let master = self.state().known.get(&needed).cloned();
+        let master = self.0.state.lock().known.get(&needed).cloned();
         let wrong = || EncryptionError::WrongKey { needed, available: self.key_ids() };
         let master = master.ok_or_else(wrong)?;
         let mut message = Zeroizing::new(wrapped[8..CHECKED_BYTES].to_vec());
@@ -244,7 +245,7 @@ impl Keyring {
         if keys.is_empty() {
             return Err(EncryptionError::unavailable("the key provider", "it returned no keys"));
         }
-        let mut state = self.state();
+        let mut state = self.0.state.lock();
         for key in &keys {
             if let Entry::Vacant(unknown) = state.known.entry(key.id()) {
                 let cipher = DataKey::new(&key.bytes, key.id(), &*self.0.entropy)?;
@@ -253,10 +254,6 @@ impl Keyring {
         }
         state.provided = keys.iter().map(MasterKey::id).collect();
         Ok(())
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -4,12 +4,9 @@
 //! kernel and other processes. The lowest limit is the process's limit, and the fullest cgroup
 //! decides how much of it is left. Page cache never counts, because the kernel reclaims it.
 
-use std::{
-    path::Path,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{path::Path, time::Duration};
 
+use parking_lot::Mutex;
 use sysinfo::{MemoryRefreshKind, RefreshKind, System};
 use tokio::time::Instant;
 
@@ -65,7 +62,7 @@ impl Memory {
     pub(super) fn read() -> Option<Self> {
         static LAST: Mutex<Option<(Instant, Memory)>> = Mutex::new(None);
         let own = own_bytes()?;
-        let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = LAST.lock();
         if last.is_none_or(|(at, _)| at.elapsed() >= REREAD_AFTER) {
             let others = machine_bytes().map(|machine| Self::beside(own, machine, read_file));
             *last = others.map(|it| (Instant::now(), it)).or(*last);

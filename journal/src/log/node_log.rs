@@ -1,9 +1,10 @@
 //! The node's log, shared by all of its groups. It opens, maintains and closes the files, provides
 //! each group's handle, and reads applied records.
 
-use std::sync::{Arc, Mutex, PoisonError, atomic::Ordering};
+use std::sync::{Arc, atomic::Ordering};
 
 use futures_util::{future::join_all, stream};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use super::{
@@ -236,7 +237,7 @@ impl NodeLog {
         self.queue.closed().await;
         self.requests.closed().await;
         self.shared.wake_all();
-        self.lock.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.lock.lock().take();
     }
 
     /// Runs compaction immediately: seals the current segment, merges sealed files up to the size

@@ -2,12 +2,13 @@
 
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{
@@ -50,10 +51,6 @@ impl LogTier {
         })
     }
 
-    fn swept(&self) -> MutexGuard<'_, Result<Swept, JournalError>> {
-        self.0.swept.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn is_in_use(&self) -> bool {
         !self.0.has_left.load(Relaxed)
     }
@@ -70,10 +67,11 @@ impl LogTier {
                 // A purge may have left objects too.
                 // Doubted objects are released with their claims.
                 let is_done = |it: &Swept| matches!(it, Swept::All | Swept::Doubted(_));
-                is_dirty |= claims.take_released() || !self.swept().as_ref().is_ok_and(is_done);
+                is_dirty |=
+                    claims.take_released() || !self.0.swept.lock().as_ref().is_ok_and(is_done);
                 let began = Instant::now();
                 match claims.sweeps_from() {
-                    None => *self.swept() = claims.remove_old_claims().map(|_| Swept::All),
+                    None => *self.0.swept.lock() = claims.remove_old_claims().map(|_| Swept::All),
                     Some(from) if is_dirty && began >= pause_until.max(from) => {
                         let swept = self.sweep(true).ok();
                         is_dirty = !swept.as_ref().is_some_and(is_done);
@@ -119,7 +117,7 @@ impl LogTier {
         // A file that is being replaced only postpones the sweep.
         let is_complete = swept.as_ref().is_ok_and(|it| *it != Swept::Postponed);
         if is_complete || matches!(swept, Err(JournalError::Tier { .. })) {
-            self.swept().clone_from(&swept);
+            self.0.swept.lock().clone_from(&swept);
             self.0.was_copy.store(is_copy, Relaxed);
         }
         swept
@@ -201,7 +199,7 @@ impl Tier for LogTier {
         let shared = &self.0.shared;
         let link = &shared.claims.link;
         let store = link.store.get();
-        let swept = self.swept().clone();
+        let swept = self.0.swept.lock().clone();
         // After a move was confirmed, the next sweep frees what the last one has kept.
         let is_current = !self.0.was_copy.load(Relaxed) || self.is_copy();
         let leftovers = self.leftovers(swept.clone().ok().filter(|_| is_current));

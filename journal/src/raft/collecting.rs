@@ -3,15 +3,14 @@
 //! If a disk or a link makes commits slow, several entries should be in flight. If the load does,
 //! more entries only add to it. A recent quick commit shows that the cause is the load.
 
-use std::{sync::Mutex, time::Duration};
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::{
     runtime::Handle,
     task::yield_now,
     time::{Instant, timeout},
 };
-
-use super::locks::lock;
 
 /// The limit where all commits are slow, and the time within which a commit counts as quick.
 const SHORT: Duration = Duration::from_millis(4);
@@ -45,13 +44,13 @@ pub(super) struct Collecting(Mutex<Option<Instant>>);
 impl Collecting {
     pub(super) fn committed(&self, proposed_at: Instant) {
         if proposed_at.elapsed() < SHORT {
-            *lock(&self.0) = Some(proposed_at);
+            *self.0.lock() = Some(proposed_at);
         }
     }
 
     /// Returns when the next entry stops waiting for the one that was proposed at this time.
     pub(super) fn until(&self, proposed_at: Instant) -> Instant {
-        let quick = *lock(&self.0);
+        let quick = *self.0.lock();
         proposed_at + if quick.is_some_and(|at| proposed_at < at + RECENT) { LONG } else { SHORT }
     }
 }

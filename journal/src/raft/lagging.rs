@@ -14,13 +14,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Mutex,
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::locks::lock;
 use crate::transport::Member;
 
 /// No entries are retained for a member that has been silent for this long. The timeout is longer
@@ -54,29 +53,29 @@ impl LaggingFollowers {
     /// Records that a member has the log up to `last`. Returns `false` if it is too far behind to
     /// be sent the next entries.
     pub(crate) fn matched(&self, member: u64, last: u64) -> bool {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         state.matched.insert(member, (last, Instant::now()));
         last >= state.released
     }
 
     /// Records that another `bytes` bytes of a checkpoint were sent to a member.
     pub(crate) fn sent(&self, member: Member, bytes: usize) {
-        *lock(&self.0).copied.entry(member).or_default() += bytes as u64;
+        *self.0.lock().copied.entry(member).or_default() += bytes as u64;
     }
 
     /// Records that a member's checkpoint transfer has ended.
     pub(crate) fn checkpoint_finished(&self, member: Member) {
-        lock(&self.0).copied.remove(&member);
+        self.0.lock().copied.remove(&member);
     }
 
     /// Returns the members that are receiving a checkpoint, with the bytes sent to each.
     pub(crate) fn copied(&self) -> BTreeMap<Member, u64> {
-        lock(&self.0).copied.clone()
+        self.0.lock().copied.clone()
     }
 
     /// Records that a member has acknowledged the log of the leader of `term` up to `last`.
     pub(crate) fn record_ack(&self, member: Member, term: u64, last: u64) {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         let known = state.acknowledged.entry(member).or_default();
         *known = (*known).max((term, last));
     }
@@ -84,7 +83,7 @@ impl LaggingFollowers {
     /// Records that a member lacks an entry from the leader of `term`. Returns `true` if it had
     /// acknowledged that entry.
     pub(crate) fn record_missing(&self, member: Member, term: u64, at: u64) -> bool {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         let known = state.acknowledged.get(&member);
         let lost_writes = known.is_some_and(|(of, last)| *of == term && at <= *last);
         if lost_writes {
@@ -97,21 +96,21 @@ impl LaggingFollowers {
 
     /// Forgets the acknowledgements of all other members.
     pub(crate) fn retain(&self, is_member: impl Fn(&Member) -> bool) {
-        let mut others: Vec<_> = lock(&self.0).acknowledged.keys().copied().collect();
+        let mut others: Vec<_> = self.0.lock().acknowledged.keys().copied().collect();
         others.retain(|member| !is_member(member));
-        lock(&self.0).acknowledged.retain(|member, _| !others.contains(member));
+        self.0.lock().acknowledged.retain(|member, _| !others.contains(member));
     }
 
     /// Returns the members that have lost acknowledged entries since this replica started.
     pub(crate) fn forgetful(&self) -> BTreeSet<Member> {
-        lock(&self.0).forgetful.clone()
+        self.0.lock().forgetful.clone()
     }
 
     /// Returns the highest index that all live members selected by `is_member` have reached, or
     /// `None` if there are no such members.
     pub(crate) fn reached(&self, is_member: impl Fn(u64) -> bool) -> Option<u64> {
         let matched = {
-            let mut state = lock(&self.0);
+            let mut state = self.0.lock();
             state.matched.retain(|_, (_, at)| at.elapsed() < SILENCE_TIMEOUT);
             state.matched.clone()
         };
@@ -121,7 +120,7 @@ impl LaggingFollowers {
 
     /// Stops retaining entries up to `upto` for lagging members, because the log needs the space.
     pub(crate) fn release(&self, upto: u64) {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         state.released = upto.max(state.released);
     }
 }
@@ -152,10 +151,10 @@ mod tests {
         let lagging = LaggingFollowers::default();
         lagging.matched(2, 70);
         lagging.record_ack(Member::new(2, 1), 3, 70);
-        let is_unlocked = || lagging.0.try_lock().is_ok();
+        let is_unlocked = || lagging.0.try_lock().is_some();
         assert_eq!(lagging.reached(|_| is_unlocked()), Some(70));
         lagging.retain(|_| is_unlocked());
-        assert_eq!(lock(&lagging.0).acknowledged.len(), 1);
+        assert_eq!(lagging.0.lock().acknowledged.len(), 1);
     }
 
     #[test]

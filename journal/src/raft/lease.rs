@@ -29,18 +29,19 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, futures::Notified},
     time::Instant,
 };
 
-use super::{locks::lock, promise::Length, status::Timing, types::RaftMembership};
+use super::{promise::Length, status::Timing, types::RaftMembership};
 use crate::env::Clock;
 
 /// The acknowledgements that a replica has received as leader, and the lease derived from them.
@@ -104,13 +105,13 @@ impl Lease {
     }
 
     fn was_suspended_since(&self, at: Instant) -> bool {
-        self.suspends.as_ref().is_some_and(|suspends| lock(suspends).any_since(at))
+        self.suspends.as_ref().is_some_and(|suspends| suspends.lock().any_since(at))
     }
 
     /// Records that a member acknowledged a request that this replica sent at `sent` as the leader
     /// of `term`.
     pub(crate) fn acked(&self, term: u64, by: u64, sent: Instant) {
-        let mut acks = lock(&self.acks);
+        let mut acks = self.acks.lock();
         if term > acks.term {
             *acks = Acks { term, sent: BTreeMap::new() };
         }
@@ -131,7 +132,7 @@ impl Lease {
     /// replica in `term`. Returns `None` if this replica is not a voter, because the voters then do
     /// not wait for it.
     pub(crate) fn seen_by_quorum(&self, term: u64, members: &RaftMembership) -> Option<Instant> {
-        let acks = lock(&self.acks);
+        let acks = self.acks.lock();
         let nothing = BTreeMap::new();
         let sent = if acks.term == term { &acks.sent } else { &nothing };
         let now = Instant::now();
@@ -167,13 +168,13 @@ impl Lease {
     /// Returns the cache generation to pass to [`cache`](Self::cache). Call this before validating
     /// the lease.
     pub(crate) fn generation(&self) -> u64 {
-        lock(&self.cached).generation
+        self.cached.lock().generation
     }
 
     /// Caches a validated lease, unless it was invalidated in the meantime. Everything committed
     /// before the read must have been applied locally.
     pub(crate) fn cache(&self, seen_by_quorum: Option<Instant>, generation: u64) {
-        let mut cached = lock(&self.cached);
+        let mut cached = self.cached.lock();
         if cached.generation == generation {
             cached.seen = cached.seen.max(seen_by_quorum);
         }
@@ -181,14 +182,14 @@ impl Lease {
 
     /// Invalidates the cached lease, because another leader may be elected from now on.
     pub(crate) fn invalidate(&self) {
-        let mut cached = lock(&self.cached);
+        let mut cached = self.cached.lock();
         cached.generation += 1;
         cached.seen = None;
     }
 
     /// Returns whether the lease cached by earlier reads is still valid.
     pub(crate) fn is_cached_lease_valid(&self, others_ms: u64) -> bool {
-        let seen = lock(&self.cached).seen;
+        let seen = self.cached.lock().seen;
         self.holds(seen, others_ms)
     }
 }

@@ -1,16 +1,12 @@
 //! openraft's log store: the group's part of the node's log.
 
-use std::{
-    fmt::Debug,
-    io,
-    ops::RangeBounds,
-    sync::{Arc, Mutex},
-};
+use std::{fmt::Debug, io, ops::RangeBounds, sync::Arc};
 
 use openraft::{
     LogState, OptionalSend, RaftLogReader,
     storage::{IOFlushed, RaftLogStorage},
 };
+use parking_lot::Mutex;
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
     sync::{mpsc, oneshot},
@@ -19,7 +15,6 @@ use tokio::{
 
 use super::{
     lease::Lease,
-    locks::lock,
     propose::Proposals,
     types::{
         Group, RaftEntry, RaftLogId, RaftVote, callback, decode_vote, encode_vote, from_entry,
@@ -170,7 +165,7 @@ impl RaftLogReader<Group> for Store {
     }
 
     async fn read_vote(&mut self) -> Result<Option<RaftVote>, io::Error> {
-        if let Some(saved) = *lock(&self.saved) {
+        if let Some(saved) = *self.saved.lock() {
             return Ok(Some(saved));
         }
         let vote = self.log.state().vote;
@@ -214,7 +209,7 @@ impl RaftLogStorage<Group> for Store {
         self.lease.invalidate();
         let (tx, rx) = oneshot::channel();
         self.log.save_vote(encode_vote(vote), Box::new(move |result| drop(tx.send(result))));
-        *lock(&self.saved) = Some(*vote);
+        *self.saved.lock() = Some(*vote);
         if planted!(VoteNotSynced) {
             return Ok(());
         }

@@ -13,13 +13,13 @@
 //! The result is only advisory. It is shown in the status, any message from a leader overrides it,
 //! and elections ignore it.
 
-use std::{sync::Mutex, time::Duration};
+use std::time::Duration;
 
 use openraft::RaftMetrics;
+use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 
 use super::{
-    locks::lock,
     status::Timing,
     types::{Group, RaftVote},
 };
@@ -61,7 +61,7 @@ impl MembershipCheck {
     /// Records a leader's request before the engine handles it, which can take as long as
     /// persisting a vote.
     pub(crate) fn observe_leader(&self, vote: &RaftVote) {
-        let mut latest_leader = lock(&self.latest_leader);
+        let mut latest_leader = self.latest_leader.lock();
         let term = vote.leader_id.term;
         if vote.committed && latest_leader.is_none_or(|(last, _)| last < term) {
             *latest_leader = Some((term, Member::from_u64(vote.leader_id.voted_for)));
@@ -72,7 +72,7 @@ impl MembershipCheck {
 
     /// Returns the leader if the engine does not know about it yet.
     pub(super) fn newer_leader(&self, known: &RaftMetrics<Group>) -> Option<Member> {
-        let (term, leader) = (*lock(&self.latest_leader))?;
+        let (term, leader) = (*self.latest_leader.lock())?;
         let unknown = term == known.current_term && known.current_leader.is_none();
         (term > known.current_term || unknown).then_some(leader)
     }
@@ -85,19 +85,19 @@ impl MembershipCheck {
     /// Records the arrival time of a leader request that the engine accepted. The response may be
     /// much later, because a slow disk delays responses but not the engine's clock.
     pub(super) fn followed(&self, received_at: Instant) {
-        let mut last = lock(&self.followed);
+        let mut last = self.followed.lock();
         *last = (*last).max(Some(received_at));
     }
 
     /// Returns whether the engine accepted a leader request that arrived within the last `within`.
     pub(super) fn follows(&self, within: Duration) -> bool {
-        lock(&self.followed).is_some_and(|received_at| received_at.elapsed() < within)
+        self.followed.lock().is_some_and(|received_at| received_at.elapsed() < within)
     }
 
     /// Records contact at `at`. For a leader, this is the send time of the requests that a quorum
     /// acknowledged.
     pub(super) fn contacted_at(&self, at: Instant) {
-        let mut contact = lock(&self.contact);
+        let mut contact = self.contact.lock();
         if at > contact.contacted {
             *contact = Contact { contacted: at, outside: false };
         }
@@ -106,7 +106,7 @@ impl MembershipCheck {
     /// Returns whether there has been no contact with a leader for so long that the leader is
     /// unknown.
     pub(crate) fn is_silent(&self) -> bool {
-        let contacted = lock(&self.contact).contacted;
+        let contacted = self.contact.lock().contacted;
         self.is_expired(contacted)
     }
 
@@ -117,12 +117,12 @@ impl MembershipCheck {
 
     /// Returns whether peers have reported that this replica was removed from the group.
     pub(crate) fn is_outside(&self) -> bool {
-        lock(&self.contact).outside
+        self.contact.lock().outside
     }
 
     /// Records the result of a query made at `asked`, unless there has been contact since.
     pub(super) fn found(&self, outside: bool, asked: Instant) {
-        let mut contact = lock(&self.contact);
+        let mut contact = self.contact.lock();
         if contact.contacted < asked {
             contact.outside = outside;
         }

@@ -5,7 +5,6 @@
 //!
 //! | File | Contents |
 //! |---|---|
-//! | `locks.rs` | locking that ignores poisoning |
 //! | `status.rs` | the public status of a group |
 //! | `timeline.rs` | the age of the entries that other replicas lack |
 //! | `runtime.rs` | a deterministic, Tokio-based runtime for openraft |
@@ -61,7 +60,6 @@ pub(crate) mod journal;
 pub(crate) mod lagging;
 pub(crate) mod lease;
 pub(crate) mod liveness;
-mod locks;
 pub(crate) mod log_store;
 pub(crate) mod members;
 pub(crate) mod membership_check;

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
@@ -11,10 +11,10 @@ use std::{
 
 use bytes::Bytes;
 use openraft::raft::AppendEntriesRequest;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
-    locks::lock,
     types::Group,
     wire::{self, Appended, Call, Header, Kind, Malformed, Response, UNSOLICITED_ID},
 };
@@ -144,22 +144,23 @@ impl Peers {
     /// Subscribes to the events that concern all groups.
     pub(crate) fn events(&self) -> mpsc::UnboundedReceiver<PeerEvent> {
         let (sender, events) = mpsc::unbounded_channel();
-        lock(&self.state).events = Some(sender);
+        self.state.lock().events = Some(sender);
         events
     }
 
     /// Returns whether any peer has ever been connected.
     pub(crate) fn has_met_any(&self) -> bool {
-        !lock(&self.state).sessions.is_empty()
+        !self.state.lock().sessions.is_empty()
     }
 
     pub(crate) fn is_up(&self, peer: Member) -> bool {
-        lock(&self.state).sessions.get(&peer).is_some_and(|(_, is_up)| *is_up)
+        self.state.lock().sessions.get(&peer).is_some_and(|(_, is_up)| *is_up)
     }
 
     /// Returns whether a peer supported beats and early elections in its latest session.
     pub(crate) fn knows_beats(&self, peer: Member) -> bool {
-        lock(&self.state)
+        self.state
+            .lock()
             .sessions
             .get(&peer)
             .is_some_and(|(version, _)| *version >= ProtocolVersion::V4)
@@ -167,14 +168,14 @@ impl Peers {
 
     /// Forgets a stopped replica, so that a membership query does not start it again.
     pub(crate) fn stop_serving(&self, shard: ShardId) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.inboxes.remove(&shard);
         state.buffered.remove(&shard);
     }
 
     /// Routes a shard's requests to `inbox`, starting with the buffered ones.
     pub(crate) fn serve(&self, shard: ShardId, inbox: Inbox) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         for request in state.buffered.remove(&shard).into_iter().flatten() {
             // The replica may already have stopped again.
             let _ = inbox.send(request);
@@ -192,7 +193,7 @@ impl Peers {
     ) -> Result<Response, CallError> {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let (tx, rx) = oneshot::channel();
-        lock(&self.state).calls.insert(id, (to, tx));
+        self.state.lock().calls.insert(id, (to, tx));
         let _guard = CallGuard { peers: self, id };
         let frame = wire::finish(Header { kind: Kind::Call, shard, id }, &call.encode());
         self.send(to, call.class(), frame)?;
@@ -233,7 +234,7 @@ impl Peers {
     ) -> (AppendStream, mpsc::UnboundedReceiver<StreamEvent>) {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let (tx, rx) = mpsc::unbounded_channel();
-        lock(&self.state).streams.insert(id, (to, tx));
+        self.state.lock().streams.insert(id, (to, tx));
         (AppendStream { peers: self.clone(), to, shard, id, next: 0 }, rx)
     }
 
@@ -261,12 +262,12 @@ impl Peers {
         };
         match header.kind {
             Kind::Call if Call::is_beats(&body) => {
-                lock(&self.state).publish(PeerEvent::Beats(Inbound { from, header, body }));
+                self.state.lock().publish(PeerEvent::Beats(Inbound { from, header, body }));
             }
             Kind::Append | Kind::Call => self.request(Inbound { from, header, body }),
             Kind::Appended => {
                 let Some((seq, result)) = wire::decode_appended(&body) else { return };
-                if let Some((to, stream)) = lock(&self.state).streams.get(&header.id)
+                if let Some((to, stream)) = self.state.lock().streams.get(&header.id)
                     && *to == from
                 {
                     // The leader may have closed the stream.
@@ -275,12 +276,12 @@ impl Peers {
             }
             Kind::Response if header.id == UNSOLICITED_ID => {
                 // Without a replica, no request would ever need this response.
-                if let Some(inbox) = lock(&self.state).inboxes.get(&header.shard) {
+                if let Some(inbox) = self.state.lock().inboxes.get(&header.shard) {
                     let _ = inbox.send(Inbound { from, header, body });
                 }
             }
             Kind::Response => {
-                let mut state = lock(&self.state);
+                let mut state = self.state.lock();
                 if state.calls.get(&header.id).is_none_or(|(to, _)| *to != from) {
                     return;
                 }
@@ -300,7 +301,7 @@ impl Peers {
                                                            shard that does not exist");
             return;
         }
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if !state.inboxes.contains_key(&shard) && Call::is_members(&request.body) {
             // A replica started for this request would not know the membership either.
             drop(state);
@@ -330,7 +331,7 @@ impl Peers {
 
     fn met(&self, peer: Member) {
         let version = self.transport.version(peer);
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         // Clients come and go. A group has replaced a lost leader long before this limit is reached.
         if state.sessions.len() >= MAX_SESSIONS {
             state.sessions.retain(|_, (_, is_up)| *is_up);
@@ -339,7 +340,7 @@ impl Peers {
     }
 
     fn lost(&self, peer: Member) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.sessions.entry(peer).and_modify(|(_, is_up)| *is_up = false);
         state.publish(PeerEvent::Down(peer));
         for (_, (_, waiting)) in state.calls.extract_if(.., |_, (to, _)| *to == peer) {
@@ -359,7 +360,7 @@ struct CallGuard<'a> {
 
 impl Drop for CallGuard<'_> {
     fn drop(&mut self) {
-        lock(&self.peers.state).calls.remove(&self.id);
+        self.peers.state.lock().calls.remove(&self.id);
     }
 }
 
@@ -401,7 +402,7 @@ impl AppendStream {
 
 impl Drop for AppendStream {
     fn drop(&mut self) {
-        lock(&self.peers.state).streams.remove(&self.id);
+        self.peers.state.lock().streams.remove(&self.id);
     }
 }
 

@@ -11,11 +11,12 @@
 //! the promise for a sleeping group. A beat is accepted only while nothing can have changed the
 //! engine's vote since the engine last accepted a request from that leader.
 
-use std::{sync::Mutex, time::Duration};
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{locks::lock, status::Timing, types::RaftVote};
+use super::{status::Timing, types::RaftVote};
 use crate::transport::Member;
 
 /// The length of a promise or a lease.
@@ -77,7 +78,7 @@ impl Promise {
     /// Renews the promise for a leader's request. Returns `None` if the request must be rejected,
     /// because this replica is about to vote for itself.
     pub(crate) fn renew(&self, vote: &RaftVote) -> Option<Renewal> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.is_standing {
             return None;
         }
@@ -89,7 +90,7 @@ impl Promise {
 
     /// Records that the engine has accepted a leader's request.
     pub(crate) fn follow(&self, Renewal(releases): Renewal, vote: &RaftVote) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if releases == state.releases && vote.leader_id.term == state.term {
             state.following = Some((Member::from_u64(vote.leader_id.voted_for), state.term));
         }
@@ -98,7 +99,7 @@ impl Promise {
     /// Renews the promise for a beat, unless the engine may have left that leader. If no further
     /// beat arrives, an election may start `jitter` after the promise has ended.
     pub(crate) fn accept_beat(&self, leader: Member, term: u64, jitter: Duration) -> bool {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let now = Instant::now();
         if !state.is_quiet || state.following != Some((leader, term)) || term != state.term {
             return false;
@@ -110,12 +111,12 @@ impl Promise {
 
     /// Returns whether a beat was accepted within the last `within`.
     pub(crate) fn had_beat(&self, within: Duration) -> bool {
-        lock(&self.state).beat.is_some_and(|at| at.elapsed() < within)
+        self.state.lock().beat.is_some_and(|at| at.elapsed() < within)
     }
 
     /// Returns how much longer the promise lasts.
     pub(crate) fn remaining(&self, length: Length) -> Duration {
-        self.remaining_in(&lock(&self.state), length)
+        self.remaining_in(&self.state.lock(), length)
     }
 
     fn remaining_in(&self, state: &State, length: Length) -> Duration {
@@ -128,7 +129,7 @@ impl Promise {
 
     /// Returns whether a vote may be passed to the engine, because the promise has ended.
     pub(crate) fn may_vote(&self, length: Length) -> bool {
-        self.end(&mut lock(&self.state), length)
+        self.end(&mut self.state.lock(), length)
     }
 
     fn end(&self, state: &mut State, length: Length) -> bool {
@@ -144,13 +145,13 @@ impl Promise {
 
     /// Accepts no more beats, because a vote that the leader has authorized may reach the engine.
     pub(crate) fn stop_following(&self) {
-        lock(&self.state).release();
+        self.state.lock().release();
     }
 
     /// Ends the promise to a leader that is transferring its leadership. If it has chosen this
     /// replica, the next candidacy is not an early election.
     pub(crate) fn release(&self, leader: &RaftVote, is_chosen: bool) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.release();
         if leader.leader_id.term == state.term {
             (state.renewed, state.quiet_until) = (None, None);
@@ -164,7 +165,7 @@ impl Promise {
         need: Elections,
         set: impl FnOnce(bool),
     ) -> Option<Duration> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let now = Instant::now();
         let left = state.quiet_until.filter(|until| *until > now).map(|until| until - now);
         let elects =
@@ -180,13 +181,13 @@ impl Promise {
     /// Withholds this replica's own elections until the given time.
     #[cfg(test)]
     pub(crate) fn keep_quiet(&self, until: Instant) {
-        lock(&self.state).quiet_until = Some(until);
+        self.state.lock().quiet_until = Some(until);
     }
 
     /// Begins an early election in `term` if the short promise has ended. Requests from leaders are
     /// rejected until the guard is dropped.
     pub(crate) fn stand(&self, term: u64) -> Option<Standing<'_>> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.is_standing || !self.end(&mut state, Length::Short) {
             return None;
         }
@@ -196,7 +197,7 @@ impl Promise {
 
     /// Returns whether this replica's candidacy in `term` is an early election.
     pub(crate) fn is_early_election(&self, term: u64) -> bool {
-        lock(&self.state).early_election == Some(term)
+        self.state.lock().early_election == Some(term)
     }
 }
 
@@ -216,7 +217,7 @@ pub(crate) struct Standing<'a>(&'a Promise);
 
 impl Drop for Standing<'_> {
     fn drop(&mut self) {
-        lock(&self.0.state).is_standing = false;
+        self.0.state.lock().is_standing = false;
     }
 }
 

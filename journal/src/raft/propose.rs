@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
@@ -12,6 +12,7 @@ use std::{
 use openraft::{
     Raft, errors::ClientWriteError, raft::ClientWriteResult, storage::RaftStateMachine,
 };
+use parking_lot::Mutex;
 use tokio::{
     runtime::Handle,
     sync::{Notify, oneshot},
@@ -20,7 +21,6 @@ use tokio::{
 
 use super::{
     collecting::{Collecting, let_writers_run},
-    locks::lock,
     sleep::Sleep,
     types::{Callback, Group, Reply, from_log_id},
 };
@@ -196,7 +196,7 @@ pub(crate) struct HoldGuard(Arc<Proposals>);
 
 impl Drop for HoldGuard {
     fn drop(&mut self) {
-        lock(&self.0.state).holds -= 1;
+        self.0.state.lock().holds -= 1;
         self.0.work.notify_one();
     }
 }
@@ -255,7 +255,7 @@ impl Proposals {
 
     /// Queues a write, or rejects it immediately through its callback.
     pub(crate) fn submit(&self, write: Write, log: &GroupLog) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if let Err(error) = self.check(&state, write.kind) {
             drop(state);
             return (write.done)(Err(error));
@@ -279,7 +279,7 @@ impl Proposals {
     pub(crate) fn hold(
         self: &Arc<Self>,
     ) -> Result<(HoldGuard, Term, Option<oneshot::Receiver<u64>>), JournalError> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         self.check(&state, Kind::Batch)?;
         if state.grace_ends.is_some() {
             return Err(JournalError::NotLeader { shard: self.shard, leader: None });
@@ -295,7 +295,7 @@ impl Proposals {
 
     /// Returns the number of bytes waiting to be proposed.
     pub(crate) fn waiting_bytes(&self) -> usize {
-        lock(&self.state).waiting_bytes
+        self.state.lock().waiting_bytes
     }
 
     fn check(&self, state: &State, kind: Kind) -> Result<(), JournalError> {
@@ -314,7 +314,7 @@ impl Proposals {
     /// Records that this replica leads in `term`. `complete` is whether it has applied all earlier
     /// entries.
     pub(crate) fn lead(&self, term: Term, complete: bool) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let before = state.gate;
         let is_new_term = std::mem::replace(&mut state.led, term) != term;
         if !is_new_term && state.grace_ends.take().is_some() {
@@ -335,7 +335,7 @@ impl Proposals {
     /// Records that this replica still leads in `term`, but without a lease. A quorum that was only
     /// slow soon renews it, so the gate stays open for `grace`, and new writes wait meanwhile.
     pub(crate) fn lapse(&self, term: Term, grace: Duration) {
-        let (mut state, now) = (lock(&self.state), Instant::now());
+        let (mut state, now) = (self.state.lock(), Instant::now());
         let is_open = state.gate == Gate::Open && state.led == term && state.claimed.is_some();
         if !is_open || *state.grace_ends.get_or_insert(now + grace) <= now {
             drop(state);
@@ -345,7 +345,7 @@ impl Proposals {
 
     /// See [`Journal::grace`](crate::Journal::grace). `whole` is the time from the start of a lapse.
     pub(crate) fn grace(&self, epoch: Term, whole: Duration) -> Duration {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         match state.grace_ends {
             _ if state.claimed != Some(epoch) => Duration::ZERO,
             Some(end) => end.saturating_duration_since(Instant::now()),
@@ -356,7 +356,7 @@ impl Proposals {
     /// Opens or closes the gate. Closing it rejects queued writes, and fails in-flight ones with an
     /// unknown outcome because another leader may still commit them.
     pub(crate) fn set_gate(&self, gate: Gate) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let before = state.gate;
         // Draining and ending are irreversible.
         let leads = |gate| matches!(gate, Gate::Open | Gate::Elected | Gate::Draining);
@@ -395,21 +395,21 @@ impl Proposals {
 
     /// Ends the gate because the log has stopped with the given error.
     pub(crate) fn end(&self, reason: JournalError) {
-        lock(&self.state).failed.get_or_insert(reason);
+        self.state.lock().failed.get_or_insert(reason);
         self.set_gate(Gate::Ended);
     }
 
     /// Stops accepting writes and waits until the accepted ones have completed.
     pub(crate) async fn drain(&self) {
         {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             if state.gate != Gate::Open {
                 return;
             }
             state.gate = Gate::Draining;
         }
         until(&self.completed, || {
-            let state = lock(&self.state);
+            let state = self.state.lock();
             let idle = state.waiting.is_empty() && state.proposed.is_empty();
             (state.gate != Gate::Draining || (idle && state.awaiting_all_voters.is_empty()))
                 .then_some(())
@@ -434,7 +434,7 @@ impl Proposals {
         let collecting = Arc::new(Collecting::default());
         loop {
             let (is_ready, may_collect) = {
-                let state = lock(&self.state);
+                let state = self.state.lock();
                 (state.is_ready(), state.may_collect())
             };
             if !is_ready {
@@ -448,7 +448,7 @@ impl Proposals {
             }
             sleep.wake_for_write(&raft).await;
             if is_shared {
-                let writers = lock(&self.state).writers.take();
+                let writers = self.state.lock().writers.take();
                 let_writers_run(writers).await;
             }
             let Some((tag, ops)) = self.next_entry(&mut builder) else { continue };
@@ -470,7 +470,7 @@ impl Proposals {
 
     /// Batches the queued writes into one entry, unless the pipeline is full.
     fn next_entry(&self, builder: &mut OpsBuilder) -> Option<(u64, Ops)> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if !state.is_ready() {
             return None;
         }
@@ -513,7 +513,7 @@ impl Proposals {
     /// durable.
     pub(crate) fn durable(&self, tag: u64, index: u64) {
         let (mut ready, mut on_disk) = (Vec::new(), Vec::new());
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let Some(proposed) = state.proposed.get_mut(&tag) else { return };
         for write in proposed {
             let Some(last_seq) = write.prediction.early.take() else { continue };
@@ -533,7 +533,7 @@ impl Proposals {
 
     /// Handles the result of a proposal.
     fn complete(&self, tag: u64, result: ClientWriteResult<Group>) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let Some(proposed) = state.proposed.remove(&tag) else { return };
         state.settle(&proposed);
         for (_, hold) in state.awaiting_index.extract_if(.., |(awaited, _)| *awaited == tag) {
@@ -595,7 +595,7 @@ impl Proposals {
 
     /// Completes the writes that were waiting for all voters to reach an index up to `index`.
     pub(crate) fn on_replicated_to_all(&self, index: u64) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.awaiting_all_voters.is_empty() {
             return;
         }
@@ -610,7 +610,7 @@ impl Proposals {
 
     /// Returns whether any write is waiting for all voters.
     pub(crate) fn is_awaiting_all_voters(&self) -> bool {
-        !lock(&self.state).awaiting_all_voters.is_empty()
+        !self.state.lock().awaiting_all_voters.is_empty()
     }
 }
 

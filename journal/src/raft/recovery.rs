@@ -12,15 +12,12 @@
 //!
 //! This module holds the state and the rules. `recovery_query.rs` asks the other replicas.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Mutex,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{
-    locks::lock,
     types::{RaftLogId, RaftMembership, members},
     wire::LogEnd,
 };
@@ -64,17 +61,17 @@ impl Recovery {
     }
 
     pub(super) fn is_active(&self) -> bool {
-        lock(&self.state).phase != Phase::Done
+        self.state.lock().phase != Phase::Done
     }
 
     pub(super) fn is_asking(&self) -> bool {
-        lock(&self.state).phase == Phase::Asking
+        self.state.lock().phase == Phase::Asking
     }
 
     /// Returns whether the replica may accept a request from a leader. Until it has a target, it
     /// may have forgotten voting for that leader's successor.
     pub(super) fn may_follow(&self, leader: Member) -> bool {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.phase != Phase::Asking {
             return !matches!(state.phase, Phase::Diverged { .. });
         }
@@ -90,7 +87,7 @@ impl Recovery {
 
     /// Returns whether a log that ends at `last` has all committed entries that were lost.
     pub(super) fn is_reached_by(&self, last: Option<RaftLogId>) -> bool {
-        match lock(&self.state).phase {
+        match self.state.lock().phase {
             Phase::Asking | Phase::Diverged { .. } => false,
             Phase::CatchingUp { target } => last >= target,
             Phase::Done => true,
@@ -100,7 +97,7 @@ impl Recovery {
     /// Sets the target, unless a lower one is known. Every target is sufficient, and the entry of a
     /// higher one may have been uncommitted and since have disappeared.
     pub(super) fn set_target(&self, new: Option<RaftLogId>) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.phase = match state.phase {
             Phase::Asking => Phase::CatchingUp { target: new },
             Phase::CatchingUp { target } => Phase::CatchingUp { target: target.min(new) },
@@ -110,7 +107,7 @@ impl Recovery {
     }
 
     pub(super) fn finish(&self) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if !matches!(state.phase, Phase::Diverged { .. }) {
             state.phase = Phase::Done;
         }
@@ -119,7 +116,7 @@ impl Recovery {
 
     /// Returns `false`, and does nothing, if the replica has diverged before.
     pub(super) fn diverge(&self, leader: Member) -> bool {
-        let phase = &mut lock(&self.state).phase;
+        let phase = &mut self.state.lock().phase;
         let is_first = !matches!(phase, Phase::Diverged { .. });
         if is_first {
             *phase = Phase::Diverged { leader };
@@ -129,25 +126,25 @@ impl Recovery {
 
     /// Returns the leader whose history differs from this replica's.
     pub(super) fn diverged_from(&self) -> Option<Member> {
-        let Phase::Diverged { leader } = lock(&self.state).phase else { return None };
+        let Phase::Diverged { leader } = self.state.lock().phase else { return None };
         Some(leader)
     }
 
     pub(super) fn contacts(&self) -> BTreeSet<Member> {
-        lock(&self.state).contacts.clone()
+        self.state.lock().contacts.clone()
     }
 
     pub(super) fn waiting_for(&self) -> BTreeSet<Member> {
-        lock(&self.state).waiting_for.clone()
+        self.state.lock().waiting_for.clone()
     }
 
     pub(super) fn wait_for(&self, absent: BTreeSet<Member>) {
-        lock(&self.state).waiting_for = absent;
+        self.state.lock().waiting_for = absent;
     }
 
     /// Stops waiting for absent voters. Returns `false`, and does nothing, if there are none.
     pub(super) fn skip_absent(&self) -> bool {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let is_waiting = !state.waiting_for.is_empty();
         state.skip_absent |= is_waiting;
         self.woken.notify_one();
@@ -155,7 +152,7 @@ impl Recovery {
     }
 
     pub(super) fn skips_absent(&self) -> bool {
-        lock(&self.state).skip_absent
+        self.state.lock().skip_absent
     }
 }
 

@@ -1,11 +1,12 @@
 //! The registry of a node's running replicas and shard owners, with subscriptions to their changes.
 
 use std::sync::{
-    Arc, Mutex, MutexGuard,
+    Arc,
     atomic::{AtomicBool, Ordering},
 };
 
 use futures_util::stream;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::{Notify, mpsc},
     time::Instant,
@@ -13,7 +14,6 @@ use tokio::{
 
 use super::{
     lease::LeaseLimit,
-    locks::lock,
     replica::Replica,
     status::{GroupStatus, Role},
     timeline::Timeline,
@@ -93,7 +93,7 @@ impl ReplicaRegistry {
 
     /// Locks the state, which then has a slot for every shard.
     fn lock(&self) -> MutexGuard<'_, State> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.slots.resize_with(self.map.count().into(), || ShardState {
             replica: None,
             problem: None,

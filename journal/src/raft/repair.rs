@@ -8,14 +8,14 @@
 //! The shard's local engine must be stopped during the repair, because it caches the start of its
 //! log and the applied index, and both change.
 
-use std::{sync::Mutex, time::Duration};
+use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{
     checkpoint::{CHUNK_TIMEOUT, RETRIES, RETRY_DELAY, next_chunk},
-    locks::lock,
     log_store::save_own_vote,
     peers::{CallError, Peers},
     types::{decode_vote, members, stored_membership},
@@ -172,7 +172,7 @@ impl RepairSource {
         (at, epoch): (LogId, Term),
         cursor: Bytes,
     ) -> Result<Option<Bytes>, JournalError> {
-        let open = lock(&self.0).take_if(|open| (open.to, open.at) == (to, at));
+        let open = self.0.lock().take_if(|open| (open.to, open.at) == (to, at));
         let image = match open {
             Some(open) => open.image,
             // This replica may have restarted and be behind the cut that it reported.
@@ -182,7 +182,7 @@ impl RepairSource {
         let seek = (image.cursor() != cursor).then_some(cursor);
         let (image, bytes) = next_chunk(log, image, seek).await?;
         if let Some(data) = &bytes {
-            *lock(&self.0) = Some(Transfer { to, at, image, used: Instant::now() });
+            *self.0.lock() = Some(Transfer { to, at, image, used: Instant::now() });
             // The requester retries after `CHUNK_TIMEOUT`, so cap the delay below that.
             let wait = log.rate_limit_delay(data.len()).min(CHUNK_TIMEOUT / 2);
             if !wait.is_zero() {
@@ -194,7 +194,7 @@ impl RepairSource {
 
     /// Closes an idle image. Call this periodically.
     pub(crate) fn forget_idle(&self) {
-        let idle = lock(&self.0).take_if(|open| open.used.elapsed() > IDLE_TIMEOUT);
+        let idle = self.0.lock().take_if(|open| open.used.elapsed() > IDLE_TIMEOUT);
         drop(idle);
     }
 }

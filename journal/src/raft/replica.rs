@@ -1,7 +1,7 @@
 //! A single replica of a group: its components, its status and linearizable reads.
 
 use std::{
-    sync::{Arc, Mutex, atomic::AtomicBool},
+    sync::{Arc, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -11,6 +11,7 @@ use openraft::{
     errors::RaftError,
     raft::{TransferLeaderRequest, VoteRequest, VoteResponse, linearizable_read::Linearizer},
 };
+use parking_lot::Mutex;
 use ractor::ActorProcessingErr;
 use tokio::{sync::Notify, time::Instant};
 
@@ -18,7 +19,6 @@ use super::{
     checkpoint::IncomingCheckpoint,
     lagging::LaggingFollowers,
     lease::{Lease, LeaseLimit},
-    locks::lock,
     log_store::{DamageReporter, Store},
     membership_check::MembershipCheck,
     network::Network,
@@ -264,7 +264,7 @@ impl Replica {
             let metrics = self.metrics();
             (metrics.state == ServerState::Leader).then_some(metrics.current_term)
         };
-        let mut overlap = lock(&self.overlap);
+        let mut overlap = self.overlap.lock();
         if let Some(term) = led.filter(|term| self.promise.is_early_election(*term))
             && overlap.is_none_or(|(known, _)| known != term)
         {

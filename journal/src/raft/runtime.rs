@@ -8,7 +8,7 @@ use std::{
     future::Future,
     ops::Deref,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc,
         atomic::{AtomicUsize, Ordering},
     },
     task::{Poll, Waker},
@@ -20,9 +20,9 @@ use openraft_rt::{
     watch::{RecvError, SendError, Watch, WatchReceiver, WatchSender},
 };
 use openraft_rt_tokio::{TokioInstant, TokioMpsc, TokioMutex, TokioOneshot, TokioRuntime};
+use parking_lot::{Mutex, MutexGuard};
 use rand::{SeedableRng, rand_core::TryRng, rngs::SmallRng};
 
-use super::locks::lock;
 use crate::wait::spawn;
 
 thread_local! {
@@ -208,7 +208,7 @@ impl<T> Clone for Sender<T> {
 impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
         if self.0.senders.fetch_sub(1, Ordering::AcqRel) == 1 {
-            WatchShared::wake(lock(&self.0.state));
+            WatchShared::wake(self.0.state.lock());
         }
     }
 }
@@ -230,7 +230,7 @@ impl<T: OptionalSend + OptionalSync> WatchSender<FairWatch, T> for Sender<T> {
     where
         F: FnOnce(&mut T) -> bool,
     {
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock();
         if !modify(&mut state.value) {
             return false;
         }
@@ -240,11 +240,11 @@ impl<T: OptionalSend + OptionalSync> WatchSender<FairWatch, T> for Sender<T> {
     }
 
     fn borrow_watched(&self) -> Ref<'_, T> {
-        Ref(lock(&self.0.state))
+        Ref(self.0.state.lock())
     }
 
     fn subscribe(&self) -> Receiver<T> {
-        let seen = lock(&self.0.state).version;
+        let seen = self.0.state.lock().version;
         Receiver { shared: self.0.clone(), seen }
     }
 }
@@ -264,7 +264,7 @@ struct WaitGuard<'a, T> {
 impl<T> Drop for WaitGuard<'_, T> {
     fn drop(&mut self) {
         if let Some(number) = self.number {
-            let mut state = lock(&self.shared.state);
+            let mut state = self.shared.state.lock();
             if let Ok(at) = state.find_waiter(number) {
                 state.waiting.remove(at);
             }
@@ -280,7 +280,7 @@ impl<T: OptionalSend + OptionalSync> WatchReceiver<FairWatch, T> for Receiver<T>
         let wait = &mut wait;
         let seen = &mut self.seen;
         std::future::poll_fn(move |cx| {
-            let mut state = lock(&wait.shared.state);
+            let mut state = wait.shared.state.lock();
             if state.version != *seen {
                 *seen = state.version;
                 return Poll::Ready(Ok(()));
@@ -302,11 +302,11 @@ impl<T: OptionalSend + OptionalSync> WatchReceiver<FairWatch, T> for Receiver<T>
     }
 
     fn borrow_watched(&self) -> Ref<'_, T> {
-        Ref(lock(&self.shared.state))
+        Ref(self.shared.state.lock())
     }
 
     fn borrow_and_update(&mut self) -> Ref<'_, T> {
-        let state = lock(&self.shared.state);
+        let state = self.shared.state.lock();
         self.seen = state.version;
         Ref(state)
     }
@@ -323,7 +323,7 @@ mod tests {
 
     impl Wake for RecordingWaker {
         fn wake(self: Arc<Self>) {
-            self.1.lock().expect("lock").push(self.0);
+            self.1.lock().push(self.0);
         }
     }
 
@@ -342,6 +342,6 @@ mod tests {
         // Cancel the last wait.
         waits.pop();
         sender.send(1).expect("a receiver exists");
-        assert_eq!(*woken.lock().expect("lock"), [2, 0, 1]);
+        assert_eq!(*woken.lock(), [2, 0, 1]);
     }
 }

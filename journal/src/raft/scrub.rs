@@ -6,16 +6,16 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::{sync::Notify, time::timeout};
 
 use super::{
     compare::{Incomplete, Verdict, digests, judge},
-    locks::lock,
     log_store::DamageReporter,
     repair_worker::RepairWorker,
     replica::Replica,
@@ -76,7 +76,7 @@ impl Scrub {
     pub(crate) fn status(&self) -> Option<ScrubStatus> {
         self.interval()?;
         let mut unrepaired: Vec<_> = self.files.damaged().iter().map(ToString::to_string).collect();
-        let state = lock(&self.state);
+        let state = self.state.lock();
         unrepaired.extend(state.differing.values().cloned());
         Some(ScrubStatus { unrepaired, ..state.status.clone() })
     }
@@ -110,7 +110,7 @@ impl Scrub {
     async fn passes(&self, interval: Duration) {
         let is_requested = self.pause(START_DELAY.min(interval)).await;
         let mut progress = self.files.load().await;
-        lock(&self.state).status.last_pass = progress.completed;
+        self.state.lock().status.last_pass = progress.completed;
         if is_requested {
             progress.next = Step::Begin;
         } else if let (Step::Begin, Some(completed)) = (&progress.next, progress.completed) {
@@ -137,7 +137,7 @@ impl Scrub {
 
     fn complete(&self, progress: &mut Progress) {
         progress.completed = Some(self.files.env().clock.now());
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.status.passes += 1;
         state.status.last_pass = progress.completed;
         drop(state);
@@ -160,12 +160,12 @@ impl Scrub {
         match step {
             Step::Begin => {
                 let found = self.files.verify_meta().await;
-                lock(&self.state).status.found += u64::from(found);
+                self.state.lock().status.found += u64::from(found);
                 Step::Verify(self.files.first_place())
             }
             Step::Verify(at) => {
                 let verified = self.files.verify(at).await;
-                let status = &mut lock(&self.state).status;
+                let status = &mut self.state.lock().status;
                 status.verified_bytes += verified.bytes;
                 status.found += u64::from(verified.found);
                 verified.next.map_or_else(|| compare(0), Step::Verify)
@@ -182,7 +182,7 @@ impl Scrub {
                         %reason,
                         "the scrub could not compare replicas"
                     );
-                    lock(&self.state).status.skipped += 1;
+                    self.state.lock().status.skipped += 1;
                     compare(shard.0.saturating_add(1))
                 }
             },
@@ -195,7 +195,7 @@ impl Scrub {
         let group = replica.status();
         let voters = self.others(group.voters.iter())?;
         if group.role == Role::Outside || voters.is_empty() {
-            lock(&self.state).differing.remove(&shard);
+            self.state.lock().differing.remove(&shard);
             return Ok(None);
         }
         let digests = digests(&replica, &voters, from).await?;
@@ -204,9 +204,9 @@ impl Scrub {
         } else if digests.mine.next.is_some() {
             return Ok(digests.mine.next);
         } else {
-            lock(&self.state).differing.remove(&shard);
+            self.state.lock().differing.remove(&shard);
         }
-        lock(&self.state).status.compared += 1;
+        self.state.lock().status.compared += 1;
         Ok(None)
     }
 
@@ -245,7 +245,7 @@ impl Scrub {
                 None
             }
             Verdict::Outvoted => {
-                lock(&self.state).status.found += 1;
+                self.state.lock().status.found += 1;
                 tracing::error!(
                     shard = shard.0,
                     "replicas differ: all others agree, so this one is being replaced"
@@ -254,7 +254,7 @@ impl Scrub {
                 failed.map(|error| format!("{shard} differs from all other replicas: {error}"))
             }
             Verdict::Disputed(members) => {
-                lock(&self.state).status.found += 1;
+                self.state.lock().status.found += 1;
                 let members = names(&members);
                 Some(format!(
                     "{shard} differs on {members}; it is unknown which replica is correct"
@@ -264,9 +264,9 @@ impl Scrub {
         match problem {
             Some(problem) => {
                 tracing::error!(problem, "replicas differ, and this one was not repaired");
-                lock(&self.state).differing.insert(shard, problem)
+                self.state.lock().differing.insert(shard, problem)
             }
-            None => lock(&self.state).differing.remove(&shard),
+            None => self.state.lock().differing.remove(&shard),
         };
         Ok(())
     }

@@ -10,22 +10,20 @@
 //! out. A follower wakes when the beats stop.
 
 use std::{
-    sync::{
-        Mutex,
-        atomic::{AtomicBool, Ordering::SeqCst},
-    },
+    sync::atomic::{AtomicBool, Ordering::SeqCst},
     time::Duration,
 };
 
 use openraft::{
     Instant as _, Raft, ServerState, async_runtime::watch::WatchReceiver, storage::RaftStateMachine,
 };
+use parking_lot::Mutex;
 use tokio::{
     sync::Notify,
     time::{Instant, timeout},
 };
 
-use super::{locks::lock, types::Group, wire::Beat};
+use super::{types::Group, wire::Beat};
 use crate::{transport::Member, wait::until};
 
 /// The sleep state of one replica.
@@ -59,7 +57,7 @@ impl Default for State {
 impl Sleep {
     /// Returns how long ago the replica was last woken.
     pub(crate) fn awake_for(&self) -> Duration {
-        lock(&self.state).woken_at.elapsed()
+        self.state.lock().woken_at.elapsed()
     }
 
     /// Offers to sleep, and puts the leader to sleep if every `connected` member has accepted that offer.
@@ -69,7 +67,7 @@ impl Sleep {
         members: impl Iterator<Item = Member>,
         connected: impl Fn(Member) -> bool,
     ) -> bool {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         self.may_be_asleep.store(true, SeqCst);
         let Some(offer) = state.offer.as_ref().filter(|offer| offer.beat == beat) else {
             state.offer = Some(Offer { beat, members: members.map(|it| (it, false)).collect() });
@@ -82,46 +80,46 @@ impl Sleep {
     }
 
     pub(crate) fn is_offered(&self) -> bool {
-        lock(&self.state).offer.is_some()
+        self.state.lock().offer.is_some()
     }
 
     /// Withdraws the offer of a leader that is not asleep.
     pub(crate) fn withdraw(&self) {
-        lock(&self.state).offer = None;
+        self.state.lock().offer = None;
     }
 
     /// Passes the offered beat and each of its receivers to `send`.
     pub(crate) fn beats(&self, mut send: impl FnMut(Member, Beat)) {
-        if let Some(Offer { beat, members }) = &lock(&self.state).offer {
+        if let Some(Offer { beat, members }) = &self.state.lock().offer {
             members.iter().for_each(|(member, _)| send(*member, *beat));
         }
     }
 
     /// Records that a member has accepted a beat.
     pub(crate) fn accepted(&self, by: Member, beat: Beat) {
-        if let Some(offer) = lock(&self.state).offer.as_mut().filter(|offer| offer.beat == beat) {
+        if let Some(offer) = self.state.lock().offer.as_mut().filter(|offer| offer.beat == beat) {
             offer.members.iter_mut().for_each(|(member, accepted)| *accepted |= *member == by);
         }
     }
 
     /// Puts a follower to sleep.
     pub(crate) fn fall_asleep(&self) {
-        lock(&self.state).is_asleep = true;
+        self.state.lock().is_asleep = true;
     }
 
     pub(crate) fn is_asleep(&self) -> bool {
-        lock(&self.state).is_asleep
+        self.state.lock().is_asleep
     }
 
     /// Returns the beat of a sleeping leader.
     pub(crate) fn leading(&self) -> Option<Beat> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         state.offer.as_ref().filter(|_| state.is_asleep).map(|offer| offer.beat)
     }
 
     /// Withdraws the offer and resumes the replica's tasks.
     pub(crate) fn wake(&self) {
-        *lock(&self.state) = State::default();
+        *self.state.lock() = State::default();
         self.woken.notify_waiters();
     }
 
@@ -159,7 +157,7 @@ impl Sleep {
         };
         // Without a quorum, the engine rejects the write.
         let _: Result<Result<(), ()>, _> = timeout(lease, renew).await;
-        let state = lock(&self.state);
+        let state = self.state.lock();
         self.may_be_asleep.store(state.offer.is_some(), SeqCst);
     }
 }

@@ -7,15 +7,13 @@
 //! Each vote also includes the voter's last entry, so a new leader knows where to start
 //! replicating.
 
-use std::{collections::BTreeMap, sync::Mutex};
+use std::collections::BTreeMap;
 
 use openraft::raft::{VoteRequest, VoteResponse};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::{
-    locks::lock,
-    types::{Group, RaftLogId},
-};
+use super::types::{Group, RaftLogId};
 use crate::{transport::Member, wait::until};
 
 /// The votes granted to one replica.
@@ -30,14 +28,14 @@ impl Votes {
     /// Records a vote response, solicited or not.
     pub(crate) fn note(&self, by: Member, response: &VoteResponse<Group>) {
         if response.vote_granted {
-            lock(&self.given).insert(by, response.clone());
+            self.given.lock().insert(by, response.clone());
             self.granted.notify_waiters();
         }
     }
 
     /// Forgets the votes of all other members.
     pub(crate) fn retain(&self, is_member: impl Fn(&Member) -> bool) {
-        lock(&self.given).retain(|member, _| is_member(member));
+        self.given.lock().retain(|member, _| is_member(member));
     }
 
     /// Waits until a voter has granted the vote that `request` asks for. The vote counts only if
@@ -50,13 +48,13 @@ impl Votes {
         let fits = |response: &&VoteResponse<Group>| {
             response.vote == request.vote && response.last_log_id <= request.last_log_id
         };
-        until(&self.granted, || lock(&self.given).get(&by).filter(fits).cloned()).await
+        until(&self.granted, || self.given.lock().get(&by).filter(fits).cloned()).await
     }
 
     /// Returns the last entry that a voter had when it voted in `term`. That entry is durable on
     /// the voter.
     pub(crate) fn last(&self, by: Member, term: u64) -> Option<RaftLogId> {
-        let given = lock(&self.given);
+        let given = self.given.lock();
         given.get(&by).filter(|response| response.vote.leader_id.term == term)?.last_log_id
     }
 }

@@ -1,10 +1,11 @@
 //! A shard map that its users share, and that grows with each split.
 
 use std::sync::{
-    Arc, PoisonError, RwLock,
+    Arc,
     atomic::{AtomicU16, Ordering},
 };
 
+use parking_lot::RwLock;
 use tokio::sync::Notify;
 
 use super::ShardMap;
@@ -42,7 +43,7 @@ impl SharedShardMap {
         if self.count() == self.0.initial {
             return ShardMap::new(self.0.initial);
         }
-        self.0.map.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.map.read().clone()
     }
 
     /// Returns the number of shards before any split.
@@ -66,7 +67,7 @@ impl SharedShardMap {
     /// Replaces the map if `map` has more splits. Only the map's owner may call this: the journal
     /// that returned it, or whoever created it.
     pub fn update(&self, map: &ShardMap) {
-        let mut current = self.0.map.write().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.0.map.write();
         if map.initial() == self.0.initial && map.count() > current.count() {
             *current = map.clone();
             self.0.count.store(map.count(), Ordering::SeqCst);

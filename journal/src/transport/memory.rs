@@ -7,12 +7,13 @@
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        Arc, Weak,
         atomic::{AtomicU64, Ordering::SeqCst},
     },
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{Channel, Event, Member, Priority, ProtocolVersion, Receiver, SendError, Transport};
@@ -21,10 +22,6 @@ use super::{Channel, Event, Member, Priority, ProtocolVersion, Receiver, SendErr
 const WINDOW: usize = 4 << 20;
 /// Maximum frame size.
 const MAX_FRAME: usize = 64 << 20;
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// An in-memory network. Clones are cheap and share the same network.
 #[derive(Clone, Default)]
@@ -102,33 +99,33 @@ impl MemoryNetwork {
         self.stop(address);
         let node = Arc::new(Node { me, inbox: Mutex::default(), arrived: Notify::new() });
         tokio::spawn(deliver_events(node.clone()));
-        lock(&self.0.world).nodes.insert(address.to_owned(), node.clone());
+        self.0.world.lock().nodes.insert(address.to_owned(), node.clone());
         self.0.connect_all();
         Arc::new(MemoryTransport { net: self.0.clone(), node })
     }
 
     /// Stops the node at an address as if its process died.
     pub fn stop(&self, address: &str) {
-        let mut world = lock(&self.0.world);
+        let mut world = self.0.world.lock();
         let Some(node) = world.nodes.remove(address) else { return };
         world.requested_links.retain(|(member, _)| *member != node.me);
-        let peers: Vec<_> = lock(&node.inbox).sessions.keys().copied().collect();
+        let peers: Vec<_> = node.inbox.lock().sessions.keys().copied().collect();
         for peer in peers {
             node.end(peer);
         }
-        lock(&node.inbox).stopped = true;
+        node.inbox.lock().stopped = true;
         node.arrived.notify_one();
     }
 
     /// Returns whether a node is running.
     #[must_use]
     pub fn is_up(&self, member: Member) -> bool {
-        lock(&self.0.world).nodes.values().any(|node| node.me == member)
+        self.0.world.lock().nodes.values().any(|node| node.me == member)
     }
 
     /// Cuts the link between two nodes until [`restore_links`](Self::restore_links) is called.
     pub fn cut(&self, one: Member, other: Member) {
-        let mut world = lock(&self.0.world);
+        let mut world = self.0.world.lock();
         world.cut.extend([(one, other), (other, one)]);
         if let Some(node) = world.nodes.values().find(|node| node.me == one) {
             node.end(other);
@@ -137,7 +134,7 @@ impl MemoryNetwork {
 
     /// Restores all cut links.
     pub fn restore_links(&self) {
-        lock(&self.0.world).cut.clear();
+        self.0.world.lock().cut.clear();
         self.0.connect_all();
     }
 
@@ -158,8 +155,8 @@ impl MemoryNetwork {
     }
 
     fn set_held(&self, address: &str, held: bool) {
-        if let Some(node) = lock(&self.0.world).nodes.get(address) {
-            lock(&node.inbox).held = held;
+        if let Some(node) = self.0.world.lock().nodes.get(address) {
+            node.inbox.lock().held = held;
             node.arrived.notify_one();
         }
     }
@@ -168,13 +165,13 @@ impl MemoryNetwork {
 impl Net {
     /// Starts every requested session that does not exist yet.
     fn connect_all(&self) {
-        let world = lock(&self.world);
+        let world = self.world.lock();
         for (member, address) in &world.requested_links {
             let requester = world.nodes.values().find(|node| node.me == *member);
             if let (Some(from), Some(to)) = (requester, world.nodes.get(address))
                 && from.me != to.me
                 && !world.cut.contains(&(from.me, to.me))
-                && !lock(&from.inbox).sessions.contains_key(&to.me)
+                && !from.inbox.lock().sessions.contains_key(&to.me)
             {
                 let number = self.next_session.fetch_add(1, SeqCst) + 1;
                 from.begin(number, to, Some(address.clone()));
@@ -186,7 +183,7 @@ impl Net {
 
 impl Node {
     fn begin(&self, number: u64, peer: &Arc<Node>, requested_address: Option<String>) {
-        let mut inbox = lock(&self.inbox);
+        let mut inbox = self.inbox.lock();
         let in_flight = Arc::default();
         let session =
             Session { number, up: false, peer: Arc::downgrade(peer), requested_address, in_flight };
@@ -205,7 +202,7 @@ impl Node {
     }
 
     fn forget(&self, peer: Member) -> Option<Session> {
-        let mut inbox = lock(&self.inbox);
+        let mut inbox = self.inbox.lock();
         let session = inbox.sessions.remove(&peer)?;
         for frames in &mut inbox.frames {
             frames.retain(|arrived| arrived.session != session.number);
@@ -224,7 +221,7 @@ impl Node {
 
     /// Returns the next event to deliver and its receivers.
     fn next(&self) -> Option<Delivery> {
-        let mut inbox = lock(&self.inbox);
+        let mut inbox = self.inbox.lock();
         if let Some(news) = inbox.news.pop_front() {
             let all = || inbox.receivers.values().cloned().collect();
             let (to, event) = match news {
@@ -280,7 +277,7 @@ async fn deliver_events(node: Arc<Node>) {
             }
             tokio::task::yield_now().await;
         }
-        if lock(&node.inbox).stopped {
+        if node.inbox.lock().stopped {
             return;
         }
         arrived.await;
@@ -317,7 +314,7 @@ impl Transport for MemoryTransport {
         if bytes > MAX_FRAME {
             return Err(SendError::TooLarge { bytes, limit: MAX_FRAME });
         }
-        let inbox = lock(&self.node.inbox);
+        let inbox = self.node.inbox.lock();
         let session = inbox.sessions.get(&to).filter(|session| session.up);
         let session = session.ok_or(SendError::NotConnected)?;
         let peer = session.peer.upgrade().ok_or(SendError::NotConnected)?;
@@ -327,7 +324,7 @@ impl Transport for MemoryTransport {
         if used + bytes > WINDOW && used > WINDOW / 2 {
             return Err(SendError::Full);
         }
-        let mut theirs = lock(&peer.inbox);
+        let mut theirs = peer.inbox.lock();
         if theirs.sessions.get(&self.node.me).is_none_or(|session| session.number != number) {
             return Err(SendError::NotConnected);
         }
@@ -342,7 +339,7 @@ impl Transport for MemoryTransport {
     }
 
     fn listen(&self, channel: Channel, receiver: Arc<dyn Receiver>) {
-        let mut inbox = lock(&self.node.inbox);
+        let mut inbox = self.node.inbox.lock();
         inbox.receivers.insert(channel as u8, receiver);
         let up: Vec<_> = inbox
             .sessions
@@ -359,14 +356,14 @@ impl Transport for MemoryTransport {
     }
 
     fn reach(&self, address: &str) {
-        lock(&self.net.world).requested_links.insert((self.node.me, address.to_owned()));
+        self.net.world.lock().requested_links.insert((self.node.me, address.to_owned()));
         self.net.connect_all();
     }
 
     fn forget(&self, address: &str) {
-        let mut world = lock(&self.net.world);
+        let mut world = self.net.world.lock();
         world.requested_links.remove(&(self.node.me, address.to_owned()));
-        let inbox = lock(&self.node.inbox);
+        let inbox = self.node.inbox.lock();
         let requested =
             inbox.sessions.iter().find(|(_, s)| s.requested_address.as_deref() == Some(address));
         let peer = requested.map(|(peer, _)| *peer);
@@ -380,7 +377,7 @@ impl Transport for MemoryTransport {
     }
 
     fn peers(&self) -> Vec<Member> {
-        let inbox = lock(&self.node.inbox);
+        let inbox = self.node.inbox.lock();
         inbox.sessions.iter().filter(|(_, session)| session.up).map(|(peer, _)| *peer).collect()
     }
 }

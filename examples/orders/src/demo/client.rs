@@ -8,7 +8,7 @@ use std::{
     net::SocketAddr,
     str::FromStr,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
@@ -26,6 +26,7 @@ use hyper_util::{
     client::legacy::{Client as Pool, connect::HttpConnector},
     rt::{TokioExecutor, TokioTimer},
 };
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -253,11 +254,11 @@ impl RetryStats {
 
 impl Shared {
     fn retry_stats(&self) -> MutexGuard<'_, RetryStats> {
-        self.retry_stats.lock().unwrap_or_else(PoisonError::into_inner)
+        self.retry_stats.lock()
     }
 
     fn servers(&self) -> MutexGuard<'_, Vec<Server>> {
-        self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
+        self.addresses.lock()
     }
 
     /// Returns the next server that is not being avoided, or simply the next one if all are.

@@ -1,12 +1,9 @@
 //! The HTTP server of a mock external service.
 
-use std::{
-    future::pending,
-    net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{future::pending, net::SocketAddr, sync::Arc};
 
 use axum::{Router, routing::MethodRouter};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{net::TcpListener, task::JoinHandle};
 
 use crate::connections::{Bounds, serve};
@@ -35,7 +32,7 @@ impl<S: Send + 'static> Mock<S> {
 
     /// Locks and returns the state.
     pub fn state(&self) -> MutexGuard<'_, S> {
-        lock(&self.state)
+        self.state.lock()
     }
 }
 
@@ -43,8 +40,4 @@ impl<S> Drop for Mock<S> {
     fn drop(&mut self) {
         self.server.abort();
     }
-}
-
-pub(super) fn lock<S>(state: &Mutex<S>) -> MutexGuard<'_, S> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
@@ -13,10 +13,11 @@ use axum::{
     routing::post,
 };
 use duractor::Env;
+use parking_lot::Mutex;
 use serde::Deserialize;
 use tokio::time::sleep;
 
-use super::mock::{Mock, lock};
+use super::mock::Mock;
 
 /// The card that the service declines.
 pub const BAD_CARD: &str = "expired";
@@ -78,7 +79,7 @@ async fn charge(
         return StatusCode::PAYMENT_REQUIRED;
     }
     let is_first = {
-        let mut ledger = lock(&ledger);
+        let mut ledger = ledger.lock();
         let is_first = ledger.keys.is_empty();
         match ledger.keys.insert(key.clone()) || ledger.ignores_keys {
             true => ledger.charges.entry(order).or_default().push(amount_cents),

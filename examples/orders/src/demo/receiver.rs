@@ -1,7 +1,7 @@
 //! A mock external service that accepts each notice once and rejects notices from superseded
 //! mailers.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use axum::{
     Json,
@@ -9,11 +9,9 @@ use axum::{
     http::{HeaderMap, HeaderName, StatusCode},
     routing::post,
 };
+use parking_lot::Mutex;
 
-use super::{
-    audit::Taken,
-    mock::{Mock, lock},
-};
+use super::{audit::Taken, mock::Mock};
 use crate::outbox::{LINEAGE, NUMBER, Notice, TOKEN};
 
 /// The receiver's state. A real receiver that must survive restarts would persist it atomically
@@ -78,7 +76,7 @@ async fn handle_notice(
     let (Some(number), Some(token)) = (number_of(NUMBER), number_of(TOKEN)) else {
         return StatusCode::BAD_REQUEST;
     };
-    let mut inbox = lock(&inbox);
+    let mut inbox = inbox.lock();
     match inbox.take_in(number_of(LINEAGE).unwrap_or(0), Taken { number, token, order, text }) {
         true => StatusCode::NO_CONTENT,
         false => StatusCode::CONFLICT,

@@ -1,11 +1,9 @@
 //! When each request was sent and acknowledged, and what a restore must therefore contain.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::BTreeMap;
 
 use duractor::{Env, Timestamp};
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 
 use super::{check::bare, plan::steps};
@@ -32,7 +30,7 @@ impl Timeline {
 
     /// Locks and returns the requests, by order number.
     pub(super) fn orders(&self) -> MutexGuard<'_, BTreeMap<u32, Vec<Request>>> {
-        self.orders.lock().unwrap_or_else(PoisonError::into_inner)
+        self.orders.lock()
     }
 
     /// Records that an order's next request is about to be sent.

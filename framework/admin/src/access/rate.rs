@@ -1,11 +1,8 @@
 //! A token bucket for each user.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 const BURST: Duration = Duration::from_secs(1);
@@ -18,7 +15,7 @@ pub(crate) struct RateLimiter(Mutex<BTreeMap<Option<String>, Instant>>);
 impl RateLimiter {
     /// Counts a request, unless it exceeds the rate.
     pub(crate) fn admit(&self, user: Option<&str>, per_s: u32, now: Instant) -> bool {
-        let mut buckets = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut buckets = self.0.lock();
         let full_at = buckets.entry(user.map(str::to_owned)).or_insert(now);
         let next = (*full_at).max(now) + BURST / per_s.max(1);
         let is_admitted = next <= now + BURST;

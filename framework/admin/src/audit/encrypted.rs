@@ -2,11 +2,7 @@
 //!
 //! An encrypted line is `enc:` followed by the base64 of an envelope that holds the original line.
 
-use std::{
-    io,
-    sync::{Arc, PoisonError},
-    time::Duration,
-};
+use std::{io, sync::Arc, time::Duration};
 
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::{Engine, prelude::BASE64_STANDARD};
@@ -88,7 +84,7 @@ fn usage(bytes: &[u8]) -> Vec<KeyUsage> {
 impl AuditLog {
     /// Returns the node's keys or, until it has started, the configured ones. May block.
     fn keyring(&self) -> io::Result<Option<Keyring>> {
-        let mut section = self.encryption.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut section = self.encryption.lock();
         let keyring = section.keyring(&self.env).map_err(io::Error::other)?;
         Ok(keyring.inspect(|keyring| section.set_keyring(keyring.clone())))
     }
@@ -120,7 +116,7 @@ impl AuditLog {
     /// Uses the node's keys from now on. The returned future keeps the files encrypted under the
     /// current one.
     pub(crate) fn follow(self: &Arc<Self>, keyring: Keyring) -> impl Future<Output = ()> + use<> {
-        self.encryption.lock().unwrap_or_else(PoisonError::into_inner).set_keyring(keyring.clone());
+        self.encryption.lock().set_keyring(keyring.clone());
         let log = self.clone();
         async move {
             loop {

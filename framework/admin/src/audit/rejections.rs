@@ -3,12 +3,9 @@
 //! A change is recorded before it starts, when its outcome is unknown. So once a route has rejected
 //! too many of a user's requests, further ones are recorded afterwards, and rejections only counted.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// The number of rejections that are recorded for each user and route in one [`PERIOD`].
@@ -34,7 +31,7 @@ struct Tally {
 impl Rejections {
     fn with<T>(&self, source: &Source, work: impl FnOnce(&mut Tally) -> T) -> T {
         let new = |unreported| Tally { since: Instant::now(), recorded: 0, counted: 0, unreported };
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         let tally = all.entry(source.clone()).or_insert_with(|| new(0));
         if tally.since.elapsed() >= PERIOD {
             *tally = new(tally.unreported);

@@ -1,11 +1,9 @@
 //! TLS for the admin server, and reading PEM files.
 
-use std::{
-    path::Path,
-    sync::{Arc, PoisonError, RwLock},
-};
+use std::{path::Path, sync::Arc};
 
 use duractor::config::AdminSection;
+use parking_lot::RwLock;
 use rustls::{
     RootCertStore, ServerConfig, ServerConnection,
     crypto::{CryptoProvider, aws_lc_rs},
@@ -53,12 +51,12 @@ impl ServerTls {
     }
 
     pub(crate) fn replace(&self, with: Self) {
-        let config = with.0.into_inner().unwrap_or_else(PoisonError::into_inner);
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = config;
+        let config = with.0.into_inner();
+        *self.0.write() = config;
     }
 
     pub(super) fn acceptor(&self) -> TlsAcceptor {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone().into()
+        self.0.read().clone().into()
     }
 }
 

@@ -4,11 +4,11 @@ pub(crate) mod system;
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
 use duractor::Node;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use self::system::System;
@@ -82,7 +82,7 @@ pub(crate) struct History(Mutex<VecDeque<Sample>>);
 
 impl History {
     fn samples(&self) -> MutexGuard<'_, VecDeque<Sample>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(crate) fn add(&self, sample: Sample) {

@@ -1,6 +1,6 @@
 //! The route that measures each node's environment.
 
-use std::{collections::BTreeMap, io, path::Path, sync::PoisonError, time::Duration};
+use std::{collections::BTreeMap, io, path::Path, time::Duration};
 
 use duractor::{
     cluster::Cluster,
@@ -107,7 +107,7 @@ impl Answer for Measure {
         let unread =
             settings.iter().filter(|setting| read.iter().all(|it| it.setting != **setting));
         errors.extend(unread.map(|setting| format!("cannot read the certificate in {setting}")));
-        let warnings = context.warnings.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let warnings = context.warnings.lock().clone();
         let metrics = node.metrics();
         let abandoned = metrics.iter().find_map(|it| match it {
             Series {

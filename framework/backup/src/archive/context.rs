@@ -1,12 +1,10 @@
 //! The state that a node's backup tasks share.
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use duractor::{Node, config::BackupSection};
 use duractor_journal::{Timestamp, backoff::Backoff, wait};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::status::{Activity, BackupStatus, Problems};
@@ -73,7 +71,7 @@ impl Context {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(super) fn change(&self, change: impl FnOnce(&mut State)) {

@@ -5,15 +5,12 @@
 //! that a crash at that moment could have left. A hold lasts about one round trip. It also ends by
 //! itself after a time limit, in which case the cut fails.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use duractor::{Node, cluster::NodeQuery};
 use duractor_journal::{Hold, Member, Ownership, Position, ShardId, wait::spawn};
 use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -53,7 +50,7 @@ impl Holder {
     }
 
     fn holds(&self) -> MutexGuard<'_, Holds> {
-        self.holds.lock().unwrap_or_else(PoisonError::into_inner)
+        self.holds.lock()
     }
 }
 

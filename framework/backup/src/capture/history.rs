@@ -6,10 +6,7 @@
 //! A copy that has the record was taken after the cut. An older copy can never write that record,
 //! because the record has a random session number that only the original process knew.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::BTreeMap;
 
 use duractor::Node;
 use duractor_journal::{
@@ -17,6 +14,7 @@ use duractor_journal::{
     Term, Timestamp, wait::spawn,
 };
 use futures_util::TryStreamExt;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -63,18 +61,18 @@ impl History {
 
     /// Returns the receipt for a cut that has been taken. An idle cluster writes nothing.
     pub(crate) async fn receipt(&self, epoch: Term, cut: &[Position]) -> Result<Receipt> {
-        let issued = self.issued().clone();
+        let issued = self.issued.lock().clone();
         let receipt = match issued {
             Some((receipt, covered)) if self.is_unchanged(&covered, cut).await => receipt,
             _ => Receipt { session: self.session, seq: self.record(epoch, None).await?.1 },
         };
-        *self.issued() = Some((receipt, cut.to_vec()));
+        *self.issued.lock() = Some((receipt, cut.to_vec()));
         Ok(receipt)
     }
 
     /// Returns whether this log has the cut of a receipt from any session.
     pub(crate) async fn holds(&self, receipt: Receipt) -> Result<bool> {
-        if self.issued().as_ref().is_some_and(|(issued, _)| *issued == receipt) {
+        if self.issued.lock().as_ref().is_some_and(|(issued, _)| *issued == receipt) {
             return Ok(true);
         }
         let journal = self.node.journal();
@@ -86,7 +84,7 @@ impl History {
     /// shard 0 has its receipt, as after copying the nodes at different times. Later writes would
     /// hide that.
     pub(crate) async fn disown(&self, epoch: Term, receipt: Receipt) -> Result<()> {
-        *self.issued() = None;
+        *self.issued.lock() = None;
         self.record(epoch, Some(receipt.session)).await.map(drop)
     }
 
@@ -104,10 +102,6 @@ impl History {
                 && changes.records.iter().all(|record| record.entity == entity)
                 && changes.deleted.iter().all(|(deleted, _)| *deleted == entity)
         })
-    }
-
-    fn issued(&self) -> MutexGuard<'_, Option<(Receipt, Vec<Position>)>> {
-        self.issued.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn record(&self, epoch: Term, disowned: Option<u64>) -> Result<(Writer, Seq)> {

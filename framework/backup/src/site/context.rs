@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -20,6 +20,7 @@ use futures_util::{
     future::{BoxFuture, select_ok},
     stream,
 };
+use parking_lot::{Mutex, MutexGuard};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -170,12 +171,12 @@ impl Context {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Returns the lock that is held while a frame is applied to a shard.
     pub(super) fn applying(&self, shard: ShardId) -> EarlyDeletions {
-        let mut applying = self.applying.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut applying = self.applying.lock();
         applying.entry(shard).or_default().clone()
     }
 

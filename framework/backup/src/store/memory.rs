@@ -3,11 +3,12 @@
 use std::{
     collections::{BTreeMap, btree_map::Entry},
     future::ready,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream, stream::BoxStream};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{Store, StoreError, StoreFuture};
 
@@ -18,7 +19,7 @@ pub struct MemoryStore(Arc<Mutex<BTreeMap<String, Bytes>>>);
 impl MemoryStore {
     /// Locks the objects, to inspect or change them directly.
     pub fn objects(&self) -> MutexGuard<'_, BTreeMap<String, Bytes>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,10 +1,6 @@
 //! A [`Store`] on top of the `object_store` crate.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, future::ready, stream, stream::BoxStream};
@@ -12,6 +8,7 @@ use object_store::{
     Error, GetResultPayload, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, path::Path,
     prefix::PrefixStore,
 };
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{Store, StoreError, StoreFuture, transfer_time};
 
@@ -85,7 +82,7 @@ async fn step<T>(bytes: usize, step: impl Future<Output = Result<T, Error>>) -> 
 
 impl Objects {
     fn versions(&self) -> Option<MutexGuard<'_, Versions>> {
-        Some(self.versions.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner))
+        Some(self.versions.as_ref()?.lock())
     }
 
     async fn download(&self, name: &str) -> Result<Bytes, Error> {

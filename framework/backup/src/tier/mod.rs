@@ -6,7 +6,7 @@ mod requests;
 
 use std::{
     sync::{
-        Arc, Mutex, PoisonError, Weak,
+        Arc, Weak,
         atomic::{AtomicBool, Ordering::Relaxed},
         mpsc,
     },
@@ -22,6 +22,7 @@ use duractor_journal::{
     wait::spawn,
 };
 use futures_util::{FutureExt, TryStreamExt, future::BoxFuture};
+use parking_lot::Mutex;
 use tokio::{
     runtime::{Builder, Runtime},
     task::JoinHandle,
@@ -148,8 +149,7 @@ impl TierLocation {
                 if has_failed || !is_surveyed || store.has_seen_faults() {
                     let repaired = repair(&store, &prefix, &mut is_surveyed, bytes_per_s).await;
                     has_failed = repaired.is_err();
-                    *problem.lock().unwrap_or_else(PoisonError::into_inner) =
-                        repaired.err().map(|it| it.0);
+                    *problem.lock() = repaired.err().map(|it| it.0);
                 }
                 sleep(REPAIR_INTERVAL).await;
             }
@@ -263,7 +263,7 @@ impl TierStore for TierLocation {
 
     fn problem(&self) -> Option<String> {
         let versions = "the bucket keeps erased events as old versions; turn off its versioning";
-        let problem = self.problem.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let problem = self.problem.lock().clone();
         problem.or_else(|| self.location.store.retains_versions().then(|| versions.to_owned()))
     }
 

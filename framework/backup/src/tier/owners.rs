@@ -9,7 +9,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
@@ -24,6 +24,7 @@ use duractor_journal::{
     tier::{GRACE, RENEWAL, TierError},
 };
 use futures_util::TryStreamExt;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep};
 
 use super::requests::{delete, limited, list, unavailable};
@@ -133,7 +134,7 @@ impl Owners {
     }
 
     pub(super) fn unowned(&self) -> MutexGuard<'_, BTreeMap<String, String>> {
-        self.unowned.lock().unwrap_or_else(PoisonError::into_inner)
+        self.unowned.lock()
     }
 
     /// Returns the phase of a member of this cluster. One that this node does not know yet is new.

@@ -1,12 +1,9 @@
 //! Creating and dropping librdkafka's clients, and explaining their errors.
 
-use std::{
-    ops::Deref,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{ops::Deref, time::Duration};
 
 use duractor::broker::BrokerError;
+use parking_lot::Mutex;
 use rdkafka::{
     ClientConfig, ClientContext,
     config::{FromClientConfigAndContext, RDKafkaLogLevel},
@@ -83,7 +80,7 @@ impl LastError {
         result: Result<T, KafkaError>,
         topic: &str,
     ) -> Result<T, BrokerError> {
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.0.lock();
         last.take_if(|_| result.is_ok());
         result.map_err(|error| match classify(&error, topic) {
             error @ BrokerError::Unavailable(_) => last.clone().unwrap_or(error),
@@ -96,7 +93,7 @@ impl ClientContext for LastError {
     fn error(&self, error: KafkaError, reason: &str) {
         // The rest gives times and counts, which would make each error look new.
         let reason = reason.split(" (after ").next().unwrap_or(reason).to_owned();
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = match error.rdkafka_error_code() {
+        *self.0.lock() = match error.rdkafka_error_code() {
             Some(Code::AllBrokersDown) => return,
             Some(Code::Authentication) => Some(BrokerError::Denied(reason)),
             _ => Some(BrokerError::Unavailable(reason)),

@@ -7,7 +7,7 @@ mod settings;
 use std::{
     collections::BTreeMap,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use duractor::{
     config::KafkaSection,
 };
 use futures_util::{StreamExt, TryStreamExt, stream, stream::BoxStream};
+use parking_lot::Mutex;
 use rdkafka::{
     ClientConfig, Message as _, Offset, TopicPartitionList,
     consumer::{BaseConsumer, CommitMode, Consumer, StreamConsumer},
@@ -100,7 +101,7 @@ impl Kafka {
     }
 
     fn monitor(&self, source: Option<&str>) -> Result<Monitor, BrokerError> {
-        let mut monitors = self.0.monitors.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut monitors = self.0.monitors.lock();
         let source = source.map(str::to_owned);
         if let Some(monitor) = monitors.get(&source) {
             return Ok(monitor.clone());

@@ -1,12 +1,9 @@
 //! Reading the active version of a read model.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use duractor::Tenant;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -26,7 +23,7 @@ pub(super) struct Versions(Mutex<BTreeMap<u32, Arc<Store>>>);
 
 impl Versions {
     fn stores(&self) -> MutexGuard<'_, BTreeMap<u32, Arc<Store>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Adds a version, and forgets those of a node that has shut down.

@@ -2,10 +2,11 @@
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use duractor::{Action, Batch, Change, Resume, Sink, SinkError, Worker, encryption::KeyUsage};
+use parking_lot::Mutex;
 
 use super::{
     error::{ReadError, Result},
@@ -76,12 +77,8 @@ impl<V> EmbeddedSink<V> {
         self
     }
 
-    fn slot(&self) -> MutexGuard<'_, Option<Arc<Store>>> {
-        self.store.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn store(&self, worker: &Worker) -> Result<Arc<Store>> {
-        let mut slot = self.slot();
+        let mut slot = self.store.lock();
         if let Some(store) = &*slot {
             return match store.is_for(worker) {
                 true => Ok(store.clone()),
@@ -108,7 +105,7 @@ impl<V> EmbeddedSink<V> {
 impl<V> Drop for EmbeddedSink<V> {
     fn drop(&mut self) {
         // The node ended without a shutdown.
-        if let Some(store) = self.slot().take() {
+        if let Some(store) = self.store.lock().take() {
             store.abandon();
         }
     }
@@ -164,14 +161,14 @@ impl<V: Send + 'static> Sink<V> for EmbeddedSink<V> {
     }
 
     async fn close(&self) {
-        let store = self.slot().take();
+        let store = self.store.lock().take();
         if let Some(store) = store {
             store.close().await;
         }
     }
 
     fn key_usage(&self) -> Vec<KeyUsage> {
-        self.slot().iter().filter_map(|store| store.key_usage()).collect()
+        self.store.lock().iter().filter_map(|store| store.key_usage()).collect()
     }
 }
 

@@ -1,12 +1,10 @@
 //! The trait that users implement, and the transaction that it gets.
 
-use std::{
-    fmt,
-    sync::{Mutex, PoisonError},
-};
+use std::fmt;
 
 use deadpool_postgres::ClientWrapper;
 use duractor::{BoxError, Change, SinkError};
+use parking_lot::Mutex;
 use tokio_postgres::{Client, Error, Row, types::ToSql};
 
 use super::error::classify;
@@ -91,7 +89,7 @@ impl<'a> Transaction<'a> {
 
     fn record<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
         if let Err(error) = &result {
-            let mut failure = self.failure.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut failure = self.failure.lock();
             failure.get_or_insert_with(|| classify(error));
         }
         result
@@ -101,7 +99,7 @@ impl<'a> Transaction<'a> {
     pub(super) fn finish(self) -> Option<SinkError> {
         // Behind a pooler, the next transaction may get another session, and another client this one.
         self.client.statement_cache.clear();
-        self.failure.into_inner().unwrap_or_else(PoisonError::into_inner)
+        self.failure.into_inner()
     }
 }
 

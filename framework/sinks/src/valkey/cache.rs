@@ -1,14 +1,9 @@
 //! The handle of a cache, and reading from it.
 
-use std::{
-    collections::BTreeMap,
-    fmt,
-    marker::PhantomData,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::BTreeMap, fmt, marker::PhantomData, sync::Arc, time::Duration};
 
 use duractor::{EventSourced, ShardId, Tenant};
+use parking_lot::Mutex;
 use redis::cmd;
 
 use super::{

@@ -1,6 +1,6 @@
 //! Keeping a cache up to date.
 
-use std::{collections::BTreeMap, sync::PoisonError};
+use std::collections::BTreeMap;
 
 use duractor::{
     Action, AskError, Batch, Change, EntityId, EventQuery, EventSourced, Position, ProjectionSpec,
@@ -28,7 +28,7 @@ impl<E: EventSourced> StateCache<E> {
     }
 
     fn memory<T>(&self, worker: &Worker, access: impl FnOnce(&mut Memory) -> T) -> T {
-        let mut workers = self.workers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut workers = self.workers.lock();
         access(workers.entry((worker.version(), worker.shard())).or_default())
     }
 

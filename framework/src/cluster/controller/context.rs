@@ -4,7 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex, OnceLock, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, Ordering},
     },
 };
@@ -14,6 +14,7 @@ use duractor_journal::{
     Transport, transport::ProtocolVersion,
 };
 use futures_util::FutureExt;
+use parking_lot::Mutex;
 use tokio::{
     sync::Notify,
     task::AbortHandle,
@@ -58,7 +59,7 @@ use crate::{
         Config,
         backend::{LiveNode, SharedStorage},
     },
-    support::{locks::lock, task::spawn},
+    support::task::spawn,
 };
 
 /// The interval of the manager's control loop.
@@ -186,7 +187,7 @@ fn unexpired<K: Ord + Copy, V: Clone>(
     now: Instant,
     life: Duration,
 ) -> BTreeMap<K, V> {
-    let mut entries = lock(entries);
+    let mut entries = entries.lock();
     entries.retain(|_, (_, at)| now.duration_since(*at) < life);
     entries.iter().map(|(key, (value, _))| (*key, value.clone())).collect()
 }
@@ -271,7 +272,7 @@ impl ClusterContext {
     }
 
     pub(crate) fn identity(&self) -> Identity {
-        lock(&self.identity).clone()
+        self.identity.lock().clone()
     }
 
     /// Changes the identity durably.
@@ -285,34 +286,34 @@ impl ClusterContext {
         let (disk, dir) = (self.env.disk.clone(), self.config.node.data_dir.clone());
         let job = move || identity.write(&*disk, &dir).map(|()| identity);
         let written = self.env.offload(job).await.unwrap_or(Err(ClusterError::Closed))?;
-        *lock(&self.identity) = written;
+        *self.identity.lock() = written;
         Ok(())
     }
 
     /// Returns this node's copy of the cluster state.
     pub(crate) fn state(&self) -> Arc<ClusterState> {
-        lock(&self.state).clone()
+        self.state.lock().clone()
     }
 
     pub(crate) fn set_state(&self, state: &ClusterState) {
         if self.state().revision != state.revision {
-            *lock(&self.state) = Arc::new(state.clone());
+            *self.state.lock() = Arc::new(state.clone());
         }
     }
 
     pub(crate) fn session_up(&self, peer: Member, number: u64) {
         let since = Instant::now();
         let session = Session { number, since, other_cluster: None, other_term: None };
-        lock(&self.sessions).insert(peer, session);
-        lock(&self.lost).remove(&peer);
+        self.sessions.lock().insert(peer, session);
+        self.lost.lock().remove(&peer);
     }
 
     pub(crate) fn session_down(&self, peer: Member, number: u64) {
-        let mut sessions = lock(&self.sessions);
+        let mut sessions = self.sessions.lock();
         if sessions.get(&peer).is_some_and(|session| session.number == number) {
             sessions.remove(&peer);
             drop(sessions);
-            lock(&self.lost).insert(peer, Instant::now());
+            self.lost.lock().insert(peer, Instant::now());
             self.gate.expel(peer);
             self.calls.on_disconnect(peer);
             self.clear_rejection(peer);
@@ -322,7 +323,7 @@ impl ClusterContext {
 
     /// Records, until its session ends, that a peer belongs to another cluster of the same name.
     pub(crate) fn saw_second_cluster(&self, peer: Member, cluster_id: u64, term: Option<Term>) {
-        if let Some(session) = lock(&self.sessions).get_mut(&peer) {
+        if let Some(session) = self.sessions.lock().get_mut(&peer) {
             (session.other_cluster, session.other_term) = (Some(cluster_id), term);
         }
     }
@@ -353,7 +354,7 @@ impl ClusterContext {
     /// The node is not ready while it is. A cluster of an earlier lineage does not count.
     pub(crate) fn second_cluster(&self) -> Option<String> {
         let other = |(peer, session): (&Member, &Session)| Some((*peer, session.other_cluster?));
-        let others: Vec<_> = lock(&self.sessions).iter().filter_map(other).collect();
+        let others: Vec<_> = self.sessions.lock().iter().filter_map(other).collect();
         let (peer, id) = others.into_iter().find(|(peer, _)| !self.supersedes(*peer))?;
         let Identity { cluster, cluster_id, .. } = self.identity();
         Some(format!(
@@ -364,22 +365,22 @@ impl ClusterContext {
     }
 
     pub(crate) fn sessions(&self) -> BTreeMap<Member, Session> {
-        lock(&self.sessions).clone()
+        self.sessions.lock().clone()
     }
 
     pub(crate) fn session(&self, peer: Member) -> Option<Session> {
-        lock(&self.sessions).get(&peer).copied()
+        self.sessions.lock().get(&peer).copied()
     }
 
     /// Returns the seat that a peer has asked for in its current session, and whether it has it.
     pub(crate) fn seat_of(&self, peer: Member) -> Option<(Seat, bool)> {
-        let (seat, session, is_seated) = (*lock(&self.witness.asked))?;
+        let (seat, session, is_seated) = (*self.witness.asked.lock())?;
         (seat.member == peer && self.session(peer)?.number == session).then_some((seat, is_seated))
     }
 
     /// Returns the other of two nodes with its standing, if it has sent that in its current session.
     pub(crate) fn peer_standing(&self) -> Option<(Member, Standing)> {
-        let (peer, session, standing) = (*lock(&self.witness.standing))?;
+        let (peer, session, standing) = (*self.witness.standing.lock())?;
         (self.session(peer)?.number == session && self.reaches(peer)).then_some((peer, standing))
     }
 
@@ -400,7 +401,7 @@ impl ClusterContext {
 
     /// Returns the groups that this node leads.
     pub(crate) fn led(&self) -> Vec<GroupReport> {
-        let executing: BTreeSet<ShardId> = lock(&self.executing).keys().copied().collect();
+        let executing: BTreeSet<ShardId> = self.executing.lock().keys().copied().collect();
         let led = self.all_groups().into_iter().filter(|group| group.role == Role::Leader);
         led.map(|group| GroupReport {
             shard: group.shard,
@@ -430,7 +431,7 @@ impl ClusterContext {
             .filter(|map| map.count() > state.shards.max(map.initial()));
         let groups = self.led();
         let impaired = self.impaired_here();
-        let task_delay_ms = lock(&self.task_delays).get(&self.me).map(|(ms, _)| *ms);
+        let task_delay_ms = self.task_delays.lock().get(&self.me).map(|(ms, _)| *ms);
         let slow_links = unexpired(&self.slow_links, Instant::now(), REPORT_TTL).remove(&self.me);
         Message::Report(Report {
             groups,
@@ -445,11 +446,11 @@ impl ClusterContext {
     }
 
     pub(crate) fn record_task_delay(&self, member: Member, ms: u64) {
-        lock(&self.task_delays).insert(member, (ms, Instant::now()));
+        self.task_delays.lock().insert(member, (ms, Instant::now()));
     }
 
     pub(crate) fn record_slow_links(&self, from: Member, to: BTreeSet<Member>) {
-        lock(&self.slow_links).insert(from, (to, Instant::now()));
+        self.slow_links.lock().insert(from, (to, Instant::now()));
     }
 
     pub(crate) fn measurements(&self) -> Measurements {
@@ -478,7 +479,7 @@ impl ClusterContext {
     }
 
     pub(crate) fn record_impaired(&self, from: Member, replicas: Vec<Replica>) {
-        lock(&self.impaired).insert(from, (replicas, Instant::now()));
+        self.impaired.lock().insert(from, (replicas, Instant::now()));
     }
 
     /// Returns the impaired replicas that this node knows of, or that others have reported to it.
@@ -543,7 +544,7 @@ impl ClusterContext {
     /// Stores a member's report of the groups that it leads, replacing its previous set.
     pub(crate) fn reported(&self, from: Member, groups: Vec<GroupReport>) {
         let now = Instant::now();
-        let mut reports = lock(&self.reports);
+        let mut reports = self.reports.lock();
         if !planted!(StaleView) {
             let leads = |shard: &ShardId| groups.iter().any(|group| group.shard == *shard);
             reports.retain(|shard, (known, _)| known.leader != from || leads(shard));
@@ -561,10 +562,10 @@ impl ClusterContext {
     /// Discards reports received during an earlier term of shard 0, which are outdated.
     fn discard_old_term(&self) {
         let term = self.groups.group(ShardId(0)).term;
-        let mut leading = lock(&self.leading);
+        let mut leading = self.leading.lock();
         if *leading != term && !planted!(StaleView) {
-            lock(&self.reports).clear();
-            lock(&self.silent).clear();
+            self.reports.lock().clear();
+            self.silent.lock().clear();
         }
         *leading = term;
     }
@@ -575,7 +576,7 @@ impl ClusterContext {
         reported_groups: &BTreeMap<ShardId, GroupReport>,
     ) -> Vec<(ShardId, Duration)> {
         let now = Instant::now();
-        let mut silent = lock(&self.silent);
+        let mut silent = self.silent.lock();
         silent.retain(|shard, _| !reported_groups.contains_key(shard));
         for shard in (0..self.groups.shards()).map(ShardId) {
             if !reported_groups.contains_key(&shard) {
@@ -594,9 +595,9 @@ impl ClusterContext {
     ) {
         let now = Instant::now();
         if let Some(about) = about {
-            lock(&self.about).insert(member, (about, now));
+            self.about.lock().insert(member, (about, now));
         }
-        let mut known = lock(&self.loads);
+        let mut known = self.loads.lock();
         for load in loads.into_iter().filter(|load| load.shard.0 < self.groups.shards()) {
             known.insert(load.shard, (load, now));
         }
@@ -604,7 +605,7 @@ impl ClusterContext {
 
     /// Returns whether a member recently reported that it is about to stop.
     pub(crate) fn is_stopping(&self, member: Member) -> bool {
-        let about = lock(&self.about);
+        let about = self.about.lock();
         about.get(&member).is_some_and(|(about, at)| about.stopping && at.elapsed() < REPORT_TTL)
     }
 
@@ -613,7 +614,7 @@ impl ClusterContext {
         if new.mirror.is_some() {
             self.mirror.wanted.notify_one();
         }
-        let mut overview = lock(&self.overview);
+        let mut overview = self.overview.lock();
         if overview.as_ref().is_none_or(|(known, ..)| known.term <= new.term) {
             *overview = Some((new, from, Instant::now()));
         }
@@ -621,7 +622,7 @@ impl ClusterContext {
 
     /// Returns the overview as it was received, with its sender, if it is recent.
     pub(crate) fn heard_overview(&self) -> Option<(Member, Overview)> {
-        let (overview, from, at) = lock(&self.overview).clone()?;
+        let (overview, from, at) = self.overview.lock().clone()?;
         (at.elapsed() < REPORT_TTL).then_some((from, overview))
     }
 
@@ -661,16 +662,16 @@ impl ClusterContext {
         let groups = unexpired(&self.reports, now, life);
         let about = unexpired(&self.about, now, REPORT_TTL);
         let loads = unexpired(&self.loads, now, REPORT_TTL);
-        let busy = lock(&self.busy);
+        let busy = self.busy.lock();
         View {
             down: self.down(now, &up, &about),
-            sick: lock(&self.unhealthy).clone(),
+            sick: self.unhealthy.lock().clone(),
             up,
             groups,
             busy: busy.keys().copied().collect(),
             handing: busy.values().flat_map(|step| &step.handing).copied().collect(),
             receiving: busy.values().flat_map(|step| &step.to).copied().collect(),
-            failed: lock(&self.failed).clone(),
+            failed: self.failed.lock().clone(),
             settle_ms: self.settings().timing.settle_ms,
             replace_after_ms: self.settings().cluster.replace_after_ms,
             moves: self.settings().cluster.moves,
@@ -688,7 +689,7 @@ impl ClusterContext {
         about: &BTreeMap<Member, MemberReport>,
     ) -> BTreeMap<Member, u64> {
         let reached = reached(about);
-        let mut lost = lock(&self.lost);
+        let mut lost = self.lost.lock();
         let state = self.state();
         lost.retain(|member, _| state.phase_of(*member) != Some(Phase::Removed));
         let mut down = BTreeMap::new();
@@ -705,18 +706,18 @@ impl ClusterContext {
 
     /// Records that another member just got a response from a member that this node cannot reach.
     pub(crate) fn reached_by_another(&self, member: Member) {
-        if let Some(since) = lock(&self.lost).get_mut(&member) {
+        if let Some(since) = self.lost.lock().get_mut(&member) {
             *since = Instant::now();
         }
     }
 
     pub(crate) fn set_unhealthy(&self, unhealthy: BTreeMap<Member, String>) {
-        *lock(&self.unhealthy) = unhealthy;
+        *self.unhealthy.lock() = unhealthy;
     }
 
     /// Registers the start of a shard's step. Returns `false` if one is already in progress.
     pub(crate) fn begin(&self, shard: ShardId, step: RunningStep) -> bool {
-        let mut busy = lock(&self.busy);
+        let mut busy = self.busy.lock();
         let free = !busy.contains_key(&shard);
         if free {
             busy.insert(shard, step);
@@ -726,26 +727,26 @@ impl ClusterContext {
 
     /// Returns the steps in progress.
     pub(crate) fn running_steps(&self) -> BTreeMap<ShardId, RunningStep> {
-        lock(&self.busy).clone()
+        self.busy.lock().clone()
     }
 
     /// Registers the end of a shard's step, and discards the shard's outdated report.
     pub(crate) fn end(&self, shard: ShardId, failed: bool) {
         if !planted!(StaleView) {
-            lock(&self.reports).remove(&shard);
+            self.reports.lock().remove(&shard);
         }
         if failed {
-            lock(&self.failed).insert(shard, self.started.elapsed().as_millis() as u64);
+            self.failed.lock().insert(shard, self.started.elapsed().as_millis() as u64);
         } else {
-            lock(&self.failed).remove(&shard);
+            self.failed.lock().remove(&shard);
         }
-        lock(&self.busy).remove(&shard);
+        self.busy.lock().remove(&shard);
     }
 
     /// Marks a group that this node leads as being changed, and returns its cancellation signal.
     /// Returns `None` if it is already being changed.
     pub(crate) fn execute(&self, shard: ShardId) -> Option<Arc<Notify>> {
-        let mut executing = lock(&self.executing);
+        let mut executing = self.executing.lock();
         if executing.contains_key(&shard) {
             return None;
         }
@@ -754,17 +755,17 @@ impl ClusterContext {
 
     /// Returns whether a group that this node leads is being changed or transferred.
     pub(crate) fn is_executing(&self, shard: ShardId) -> bool {
-        lock(&self.executing).contains_key(&shard)
+        self.executing.lock().contains_key(&shard)
     }
 
     /// Cancels the change of a group that this node leads, if that is still possible. Returns
     /// `false` if there is no change in progress.
     pub(crate) fn cancel_change(&self, shard: ShardId) -> bool {
-        lock(&self.executing).get(&shard).inspect(|cancelled| cancelled.notify_one()).is_some()
+        self.executing.lock().get(&shard).inspect(|cancelled| cancelled.notify_one()).is_some()
     }
 
     pub(crate) fn executed(&self, shard: ShardId) {
-        lock(&self.executing).remove(&shard);
+        self.executing.lock().remove(&shard);
     }
 
     /// Records a problem, or clears it with `None`.
@@ -773,7 +774,7 @@ impl ClusterContext {
     }
 
     pub(crate) fn last_step_failed(&self, shard: ShardId) -> bool {
-        lock(&self.failed).contains_key(&shard)
+        self.failed.lock().contains_key(&shard)
     }
 
     /// Records a one-off failure. It may never be cleared explicitly, so it expires after a while.
@@ -782,7 +783,7 @@ impl ClusterContext {
     }
 
     fn note_problem(&self, about: &str, what: Option<String>, until: Option<Instant>) {
-        let mut problems = lock(&self.problems);
+        let mut problems = self.problems.lock();
         let Some(what) = what else {
             problems.remove(about);
             return;
@@ -796,7 +797,7 @@ impl ClusterContext {
     }
 
     pub(crate) fn problems(&self) -> Vec<String> {
-        let mut problems = lock(&self.problems);
+        let mut problems = self.problems.lock();
         let now = Instant::now();
         problems.retain(|_, (_, until)| until.is_none_or(|until| now < until));
         problems.iter().map(|(about, (what, _))| format!("{about}: {what}")).collect()
@@ -813,7 +814,7 @@ impl ClusterContext {
             _ => rejection.to_string(),
         };
         self.problem(&format!("rejected by {by}"), Some(what));
-        lock(&self.rejections).insert(by, rejection.clone());
+        self.rejections.lock().insert(by, rejection.clone());
         if rejection.is_final() && self.removal.set(rejection.clone()).is_ok() {
             tracing::error!(%rejection, "this node is no longer a cluster member");
             for peer in self.gate.peers() {
@@ -824,7 +825,7 @@ impl ClusterContext {
 
     /// Clears a peer's earlier rejection, because the peer belongs to this node's cluster.
     pub(crate) fn clear_rejection(&self, peer: Member) {
-        lock(&self.rejections).remove(&peer);
+        self.rejections.lock().remove(&peer);
         self.problem(&format!("rejected by {peer}"), None);
     }
 
@@ -834,7 +835,7 @@ impl ClusterContext {
     pub(crate) fn record_timing(&self, peer: Member, times: Option<Times>) {
         let mine = Times::of(&self.config);
         let theirs = times.unwrap_or(mine);
-        let mut elections = lock(&self.elections);
+        let mut elections = self.elections.lock();
         elections.insert(peer.node, theirs.election_max_ms);
         let shortest = elections.values().copied().min();
         self.groups.limit_lease(shortest.unwrap_or(u64::MAX));
@@ -865,19 +866,19 @@ impl ClusterContext {
             RejectReason::OtherCluster { .. } => !is_starting && !self.supersedes(*peer),
             _ => true,
         };
-        let rejections = lock(&self.rejections).clone();
+        let rejections = self.rejections.lock().clone();
         rejections.into_iter().find(counts).map(|(_, rejection)| rejection)
     }
 
     /// Spawns a task that is aborted when the node stops.
     pub(crate) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
-        let mut tasks = lock(&self.tasks);
+        let mut tasks = self.tasks.lock();
         tasks.retain(|task| !task.is_finished());
         tasks.push(spawn(Box::pin(work)).abort_handle());
     }
 
     pub(crate) fn abort_tasks(&self) {
-        for task in lock(&self.tasks).drain(..) {
+        for task in self.tasks.lock().drain(..) {
             task.abort();
         }
     }

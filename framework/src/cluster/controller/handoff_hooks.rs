@@ -4,14 +4,13 @@
 use std::{
     any::Any,
     collections::BTreeSet,
-    sync::{Arc, Mutex, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
 use duractor_journal::{EntityId, Member, ShardId, Term};
 use futures_util::future::BoxFuture;
-
-use crate::support::locks::lock;
+use parking_lot::Mutex;
 
 /// Hooks for membership changes and shard handoffs, implemented by a node's entity runtime.
 pub(crate) trait HandoffHooks: Send + Sync {
@@ -93,15 +92,15 @@ pub(crate) enum HookLookup {
 
 impl HookRegistry {
     pub(crate) fn take(&self, hooks: Weak<dyn HandoffHooks>) {
-        *lock(&self.0) = Registration::Entities(hooks);
+        *self.0.lock() = Registration::Entities(hooks);
     }
 
     pub(crate) fn no_members(&self) {
-        *lock(&self.0) = Registration::NoHooks;
+        *self.0.lock() = Registration::NoHooks;
     }
 
     pub(crate) fn present(&self) -> HookLookup {
-        match &*lock(&self.0) {
+        match &*self.0.lock() {
             Registration::Expected => HookLookup::Unavailable,
             Registration::NoHooks => HookLookup::NoHooks,
             Registration::Entities(hooks) => {

@@ -14,7 +14,6 @@ use crate::{
         protocol::wire::Message,
     },
     net::link::JOINING_INCARNATION,
-    support::locks::lock,
 };
 
 /// Sends this node's identity to a peer.
@@ -25,7 +24,7 @@ pub(crate) fn send_hello(shared: &ClusterContext, peer: Member) {
         let known = shared.gate.is_admitted(peer);
         let times = Some(Times::of(&shared.config));
         let lineage_term = shared.lineage_term();
-        let counters = lock(&shared.copy_check.counters).as_ref().map(|it| it.of(peer));
+        let counters = shared.copy_check.counters.lock().as_ref().map(|it| it.of(peer));
         let hello = Message::Hello { cluster_id, cluster, known, times, lineage_term, counters };
         shared.calls.tell(peer, &hello);
     }
@@ -38,7 +37,7 @@ pub(crate) fn admit_peer(
     (peer, session): (Member, u64),
     theirs: Option<Counters>,
 ) -> bool {
-    let is_outdated = lock(&shared.copy_check.counters).as_mut().is_some_and(|ours| {
+    let is_outdated = shared.copy_check.counters.lock().as_mut().is_some_and(|ours| {
         theirs.into_iter().for_each(|theirs| ours.receive(peer, theirs));
         ours.outdated_by.is_some()
     });

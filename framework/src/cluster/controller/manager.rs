@@ -57,7 +57,6 @@ use crate::{
         protocol::wire::{Message, Order, Overview, Reply, Request, encode},
     },
     net::link::JOINING_INCARNATION,
-    support::locks::lock,
 };
 
 /// The interval at which an essentially unchanged balance status is resent. The next leader
@@ -229,7 +228,7 @@ impl ManagerState {
         let shared = &self.shared;
         let state = &self.decider.records.state;
         shared.set_state(state);
-        *lock(&shared.splitting) = self.decider.records.splitting;
+        *shared.splitting.lock() = self.decider.records.splitting;
         if let HookLookup::HandoffHooks(hooks) = shared.hook_registry.present() {
             hooks.set_mixed(state.is_mixed());
             hooks.set_level(state.common_level(shared.me, shared.level()));
@@ -330,7 +329,7 @@ impl ManagerState {
         // Send this before any transfer, because the next leader continues from it.
         self.send_overview(&view);
         let mut recorded = Ok(());
-        let has_witness = lock(&self.shared.witness.status).is_some();
+        let has_witness = self.shared.witness.status.lock().is_some();
         for step in plan_within(&self.decider.records.state, &view, bound, has_witness) {
             match step {
                 Step::Record(event) if recorded.is_ok() => {
@@ -411,7 +410,7 @@ impl ManagerState {
         let mut status = overview(state, view, moves);
         // A group also goes unreported for a moment whenever its leader changes.
         let is_silent = shared.silent_for(&view.groups).iter().any(|it| it.1 >= REPORT_GRACE);
-        let is_protected = lock(&shared.witness.status).is_some_and(|it| it.protected);
+        let is_protected = shared.witness.status.lock().is_some_and(|it| it.protected);
         let survived = || failures_survived(state, view, &shared.impaired(), is_protected);
         status.failures_survived = Some(if is_silent { 0 } else { survived() });
         let health = Some(HealthSummary::of(state.in_phase(&[Phase::Joined]), view));

@@ -3,18 +3,16 @@
 //! A member without a replica has a *mirror* of them, which `mirroring` keeps current. Both have
 //! only committed events, so a read continues in the replica where the mirror ends.
 
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::{Arc, LazyLock};
 
 use duractor_journal::{
     EntityId, Journal, JournalError, Member, RecordChunks, ReplayRange, ShardId,
 };
 use futures_util::{StreamExt, stream};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use crate::{
-    cluster::{data_dir::mirror_file::MirrorFile, model::mirror::streams},
-    support::locks::lock,
-};
+use crate::cluster::{data_dir::mirror_file::MirrorFile, model::mirror::streams};
 
 /// A node's mirror. It is empty and unused on a node that has a replica of shard 0.
 #[derive(Default)]
@@ -46,21 +44,21 @@ impl Mirror {
     }
 
     pub(super) fn copy(&self) -> Option<Arc<MirrorFile>> {
-        lock(&self.state).copy.clone()
+        self.state.lock().copy.clone()
     }
 
     pub(crate) fn is_used(&self) -> bool {
-        lock(&self.state).is_used
+        self.state.lock().is_used
     }
 
     /// Returns whether the node could restart without its replica of shard 0.
     pub(crate) fn is_saved(&self) -> bool {
-        lock(&self.state).is_saved
+        self.state.lock().is_saved
     }
 
     /// Returns the cluster leader, which `of_replica` finds if the mirror is not used.
     pub(crate) fn leader(&self, of_replica: impl FnOnce() -> Option<Member>) -> Option<Member> {
-        if self.is_used() { lock(&self.state).leader } else { of_replica() }
+        if self.is_used() { self.state.lock().leader } else { of_replica() }
     }
 }
 
@@ -103,7 +101,7 @@ impl<'a> SystemStreams<'a> {
             return journal.barrier(ShardId(0)).await.map(drop);
         }
         let (sender, fetched) = oneshot::channel();
-        lock(&mirror.state).waiting.push(sender);
+        mirror.state.lock().waiting.push(sender);
         mirror.wanted.notify_one();
         let fetched = tokio::select! {
             biased;

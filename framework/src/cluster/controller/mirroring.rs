@@ -15,17 +15,14 @@ use futures_util::TryStreamExt;
 use tokio::time::timeout;
 
 use super::context::{ClusterContext, TICK};
-use crate::{
-    cluster::{
-        data_dir::mirror_file::MirrorFile,
-        model::{
-            error::RejectReason,
-            mirror::{MirroredEvent, Offer, streams},
-            state::ClusterState,
-        },
-        protocol::wire::{Reply, Request},
+use crate::cluster::{
+    data_dir::mirror_file::MirrorFile,
+    model::{
+        error::RejectReason,
+        mirror::{MirroredEvent, Offer, streams},
+        state::ClusterState,
     },
-    support::locks::lock,
+    protocol::wire::{Reply, Request},
 };
 
 const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -102,7 +99,7 @@ pub(crate) async fn run(shared: Arc<ClusterContext>) {
         } else {
             mirror.wanted.notified().await;
         }
-        let waiting = take(&mut lock(&mirror.state).waiting);
+        let waiting = take(&mut mirror.state.lock().waiting);
         let fetched = step(&shared, !waiting.is_empty()).await;
         waiting.into_iter().for_each(|caller| drop(caller.send(fetched.clone())));
         let failure = save(&shared).await.err();
@@ -124,14 +121,14 @@ async fn step(shared: &ClusterContext, is_awaited: bool) -> Result<(), String> {
         && is_replicated(&*shared.groups, &copy).await
         && offload(shared, MirrorFile::remove).await.is_ok()
     {
-        let mut state = lock(&mirror.state);
+        let mut state = mirror.state.lock();
         (state.copy, state.is_saved) = (None, false);
     }
     let heads = mirror.copy().map(|copy| copy.heads());
     let is_used = is_excluded || heads.is_some() && !votes;
     let leader = heard.as_ref().map(|(leader, _)| *leader).filter(|_| is_used);
     {
-        let mut state = lock(&mirror.state);
+        let mut state = mirror.state.lock();
         if (state.is_used, state.leader) != (is_used, leader) {
             (state.is_used, state.leader) = (is_used, leader);
             mirror.leader_changed.notify_waiters();
@@ -180,7 +177,7 @@ async fn fetch(shared: &ClusterContext, leader: Member, term: Term) -> Result<()
         }
     }
     if copy.heads() != before {
-        let mut state = lock(&shared.mirror.state);
+        let mut state = shared.mirror.state.lock();
         (state.copy, state.is_saved) = (Some(copy), false);
     }
     Ok(())
@@ -189,7 +186,7 @@ async fn fetch(shared: &ClusterContext, leader: Member, term: Term) -> Result<()
 async fn save(shared: &ClusterContext) -> io::Result<()> {
     if let Some(copy) = shared.mirror.copy().filter(|_| !shared.mirror.is_saved()) {
         offload(shared, move |disk, dir| copy.write(disk, dir)).await?;
-        lock(&shared.mirror.state).is_saved = true;
+        shared.mirror.state.lock().is_saved = true;
     }
     Ok(())
 }

@@ -10,10 +10,7 @@ use duractor_journal::{Member, Transport};
 use tokio::time::timeout;
 
 use super::{context::ClusterContext, handshake::send_hello};
-use crate::{
-    cluster::{data_dir::counters::PeerCounters, model::error::RejectReason},
-    support::locks::lock,
-};
+use crate::cluster::{data_dir::counters::PeerCounters, model::error::RejectReason};
 
 /// How often the counters are raised while the log changes. A younger copy may go unnoticed.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -21,7 +18,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Saves and sends the counters until the node stops.
 pub(crate) async fn run(shared: Arc<ClusterContext>) {
     let check = &shared.copy_check;
-    let current = || lock(&check.counters).clone();
+    let current = || check.counters.lock().clone();
     let Some(mut saved) = current() else { return };
     // The progress of the log when each peer's counter was last raised.
     let mut raised_at = BTreeMap::<Member, u64>::new();
@@ -41,7 +38,7 @@ pub(crate) async fn run(shared: Arc<ClusterContext>) {
         if is_durable {
             // A peer that has sent its first counters meanwhile was not raised in the file.
             due.retain(|peer| next.of(*peer).own > 0);
-            lock(&check.counters).iter_mut().for_each(|counters| counters.raise(&due));
+            check.counters.lock().iter_mut().for_each(|counters| counters.raise(&due));
             for peer in due {
                 raised_at.insert(peer, progress);
                 send_hello(&shared, peer);

@@ -6,25 +6,23 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Mutex, atomic::Ordering},
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
 use duractor_journal::{GroupStatus, Member, Role, ShardId};
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::context::{ClusterContext, TICK};
-use crate::{
-    cluster::{
-        model::{
-            readiness::NotReady,
-            state::{ClusterState, Phase},
-            view::View,
-        },
-        planner::{desired::placement, safety_checks::spare_voters},
+use crate::cluster::{
+    model::{
+        readiness::NotReady,
+        state::{ClusterState, Phase},
+        view::View,
     },
-    support::locks::lock,
+    planner::{desired::placement, safety_checks::spare_voters},
 };
 
 /// The delay between checks while the node catches up.
@@ -63,7 +61,7 @@ impl Readiness {
         if shared.disk_full_error().is_some() && is_marked() {
             return Err(NotReady::DiskFull);
         }
-        lock(&self.replicas).clone()?;
+        self.replicas.lock().clone()?;
         match shared.witness.awaits_seat.load(Ordering::Relaxed) {
             true => Err(NotReady::NotInSync),
             false => Ok(()),
@@ -106,7 +104,7 @@ impl Readiness {
             if result.is_ok() && progress.len() < usize::from(shared.groups.shards()) {
                 continue;
             }
-            lock(&self.replicas).clone_from(&result);
+            self.replicas.lock().clone_from(&result);
             if result.is_ok() {
                 return tracing::info!("this node's replicas have caught up");
             }

@@ -6,13 +6,14 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, Weak},
+    sync::{Arc, Weak},
 };
 
 use duractor_journal::{
     Member,
     transport::{Event, Receiver},
 };
+use parking_lot::Mutex;
 use ractor::ActorRef;
 
 use super::{
@@ -32,7 +33,6 @@ use crate::{
         protocol::wire::{Message, Reply, Report, Request, decode},
     },
     net::link::is_client,
-    support::locks::lock,
 };
 
 /// The receiver for the cluster channel.
@@ -49,11 +49,11 @@ pub(crate) struct Rejected(Mutex<BTreeMap<Member, RejectReason>>);
 impl Rejected {
     /// Records a rejection and returns whether it differs from the peer's previous one.
     fn is_new(&self, peer: Member, rejection: &RejectReason) -> bool {
-        lock(&self.0).insert(peer, rejection.clone()).as_ref() != Some(rejection)
+        self.0.lock().insert(peer, rejection.clone()).as_ref() != Some(rejection)
     }
 
     fn forget(&self, peer: Member) {
-        lock(&self.0).remove(&peer);
+        self.0.lock().remove(&peer);
     }
 }
 
@@ -169,7 +169,7 @@ impl RequestHandler {
                     about.reaches = complement(&shared.state(), from, &misses);
                 }
                 if map.is_some() {
-                    *lock(&shared.reported_map) = map;
+                    *shared.reported_map.lock() = map;
                 }
                 shared.reported(from, groups);
                 shared.record_impaired(from, impaired);
@@ -182,14 +182,14 @@ impl RequestHandler {
             Message::Overview(overview) if known => shared.take_overview(from, overview),
             Message::InSync { token, is_seated } if known => {
                 let seat = Seat { member: from, token };
-                *lock(&shared.witness.asked) = Some((seat, session, is_seated));
+                *shared.witness.asked.lock() = Some((seat, session, is_seated));
             }
             Message::Standing(standing) if known => {
-                *lock(&shared.witness.standing) = Some((from, session, standing));
+                *shared.witness.standing.lock() = Some((from, session, standing));
             }
             Message::Resigned if known => {
                 let seat = shared.seat_of(from).map(|(seat, _)| seat);
-                *lock(&shared.witness.resigned) = seat;
+                *shared.witness.resigned.lock() = seat;
             }
             Message::InSync { .. } | Message::Standing(_) | Message::Resigned => {}
             // `Members` is only for clients.

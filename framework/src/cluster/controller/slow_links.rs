@@ -6,19 +6,17 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
 use duractor_journal::{Member, transport::Priority};
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
 use super::context::ClusterContext;
-use crate::{
-    cluster::{planner::health::SLOW_LINK, protocol::wire::Request},
-    support::locks::lock,
-};
+use crate::cluster::{planner::health::SLOW_LINK, protocol::wire::Request};
 
 /// The wait from which a link is slow, and the interval between measurements. A link that carries
 /// more than 4 MB/s empties its window in less.
@@ -66,7 +64,7 @@ impl LinkProber {
         let (ours, findings) = (shared.clone(), self.findings.clone());
         shared.spawn(async move {
             let waits = measure(&ours, &suspects).await;
-            let slow = lock(&findings).update(&ours, &suspects, &waits);
+            let slow = findings.lock().update(&ours, &suspects, &waits);
             ours.record_slow_links(ours.me, slow);
         });
     }

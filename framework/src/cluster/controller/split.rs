@@ -9,19 +9,18 @@ use std::{sync::Arc, time::Duration};
 use duractor_journal::{JournalError, ShardId};
 
 use super::{context::ClusterContext, handoff_hooks::HandoffHooks, state_store::StateStore};
-use crate::{
-    cluster::model::{
+use crate::cluster::{
+    model::{
         error::{ClusterError, RejectReason},
         event::{LaterEvent, SPLIT_LEVEL, state_entity},
         lineage::lineage_entity,
         state::ClusterState,
         view::View,
     },
-    cluster::planner::{
+    planner::{
         balance_status::BalanceStatus,
         split_advice::{SplitAdvice, advise},
     },
-    support::locks::lock,
 };
 
 /// The level at which nodes can split the shards of a database.
@@ -96,7 +95,7 @@ pub(super) async fn adopt(
     shared: &ClusterContext,
     records: &StateStore,
 ) -> Result<(), JournalError> {
-    let reported = lock(&shared.reported_map).take();
+    let reported = shared.reported_map.lock().take();
     for map in reported.into_iter().chain([records.map.clone()]) {
         if map.count() > shared.groups.shards() {
             shared.groups.adopt_shard_map(map).await?;

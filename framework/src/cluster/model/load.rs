@@ -8,18 +8,16 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        Mutex,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
 
 use duractor_journal::{EntityId, ShardId, SharedShardMap, shard_map::PerShard};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::support::{hash::mix, locks::lock};
+use crate::support::hash::mix;
 
 /// One in this many commands is sampled. A power of two.
 const SAMPLE_RATE: u64 = 16;
@@ -91,13 +89,13 @@ impl Load {
         };
         let n = counter.commands.fetch_add(1, Relaxed);
         if mix(n).is_multiple_of(SAMPLE_RATE) {
-            lock(&counter.top).take(entity);
+            counter.top.lock().take(entity);
         }
     }
 
     /// Returns the load on each shard, taking a new measurement if one is due.
     pub(crate) fn shards(&self) -> Vec<ShardLoad> {
-        let mut rates = lock(&self.rates);
+        let mut rates = self.rates.lock();
         let all = usize::from(self.map.count());
         rates.counted.resize(all, 0);
         rates.per_s.resize(all, 0);
@@ -136,7 +134,7 @@ impl Load {
         }
         rates.window = now;
         for (n, counter) in self.shards.iter().take(rates.per_s.len()).enumerate() {
-            let top = std::mem::take(&mut *lock(&counter.top));
+            let top = std::mem::take(&mut *counter.top.lock());
             rates.entities[n] = top.report(window.as_millis() as u64);
         }
     }

@@ -234,8 +234,9 @@ impl Dialled {
 
 #[cfg(test)]
 mod tests {
-    use std::{sync::Mutex, time::Duration};
+    use std::time::Duration;
 
+    use parking_lot::Mutex;
     use tokio::time::{Instant, sleep};
 
     use super::*;
@@ -247,11 +248,11 @@ mod tests {
 
     impl MockTransport for Dials {
         fn reach(&self, address: &str) {
-            self.0.lock().unwrap().insert(address.to_owned());
+            self.0.lock().insert(address.to_owned());
         }
 
         fn forget(&self, address: &str) {
-            self.0.lock().unwrap().remove(address);
+            self.0.lock().remove(address);
         }
     }
 
@@ -268,7 +269,7 @@ mod tests {
             ("here", "", "here member"),
         ] {
             dialled.follow(of(found), &gate, |address| address != linked, is_member);
-            assert_eq!(*dials.0.lock().unwrap(), of(left));
+            assert_eq!(*dials.0.lock(), of(left));
         }
     }
 
@@ -314,7 +315,7 @@ mod tests {
 
     impl Resolve for Failing {
         fn addresses(&self, _: String) -> BoxFuture<'static, Result<Vec<String>, String>> {
-            let found = self.0.lock().unwrap().take();
+            let found = self.0.lock().take();
             Box::pin(async {
                 sleep(Duration::from_secs(10)).await;
                 found.ok_or_else(|| "no server responds".to_owned())

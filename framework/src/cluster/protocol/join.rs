@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Mutex, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -12,6 +12,7 @@ use duractor_journal::{
     transport::{Channel, Event, ProtocolVersion, Receiver},
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{
@@ -35,7 +36,6 @@ use crate::{
     },
     config::Config,
     net::link::{JOINING_INCARNATION, is_client},
-    support::locks::lock,
 };
 
 /// The timeout for one request.
@@ -68,12 +68,12 @@ struct Inbox {
 
 impl Inbox {
     fn intent(&self) -> Intent {
-        *lock(&self.intent)
+        *self.intent.lock()
     }
 
     /// Records that a cluster exists. This process then never helps to form another one.
     fn saw_cluster(&self) {
-        *lock(&self.intent) = Intent::Join;
+        *self.intent.lock() = Intent::Join;
     }
 }
 

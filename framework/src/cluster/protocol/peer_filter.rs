@@ -13,7 +13,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, RwLock, Weak},
+    sync::{Arc, Weak},
 };
 
 use bytes::Bytes;
@@ -21,15 +21,10 @@ use duractor_journal::{
     Member, Transport,
     transport::{Channel, Event, Priority, ProtocolVersion, Receiver, SendError},
 };
+use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
 
-use crate::{
-    net::link::is_client,
-    support::{
-        handover::Handover,
-        locks::{lock, read, write},
-    },
-};
+use crate::{net::link::is_client, support::handover::Handover};
 
 /// The limits, in bytes and in frames, on what is buffered per peer and channel before admission.
 const EARLY_LIMITS: (usize, usize) = (1 << 20, 1_024);
@@ -94,7 +89,7 @@ impl PeerFilter {
 
     /// Admits a peer's session.
     pub(crate) fn admit(&self, peer: Member, session: u64) {
-        write(&self.admitted).insert(peer, session);
+        self.admitted.write().insert(peer, session);
         for filter in self.filters().iter().filter(|filter| may_use(peer, filter.channel)) {
             filter.open(peer, session);
         }
@@ -102,7 +97,7 @@ impl PeerFilter {
 
     /// Revokes a peer's admission.
     pub(crate) fn expel(&self, peer: Member) {
-        write(&self.admitted).remove(&peer);
+        self.admitted.write().remove(&peer);
         for filter in self.filters() {
             filter.close(peer);
         }
@@ -110,7 +105,7 @@ impl PeerFilter {
 
     /// Returns whether a peer's session is admitted.
     pub(crate) fn is_admitted(&self, peer: Member) -> bool {
-        read(&self.admitted).contains_key(&peer)
+        self.admitted.read().contains_key(&peer)
     }
 
     /// Stops dialing the addresses that are only in `old`, and dials those that are only in `new`.
@@ -120,12 +115,12 @@ impl PeerFilter {
     }
 
     fn admits(&self, peer: Member, session: u64, channel: Channel) -> bool {
-        let admitted = read(&self.admitted);
+        let admitted = self.admitted.read();
         admitted.get(&peer) == Some(&session) && may_use(peer, channel)
     }
 
     fn filters(&self) -> Vec<Arc<ChannelFilter>> {
-        lock(&self.filters).values().cloned().collect()
+        self.filters.lock().values().cloned().collect()
     }
 }
 
@@ -169,7 +164,7 @@ impl Transport for PeerFilter {
             home => Arc::new(InRuntime(home.ok(), receiver)),
         };
         let filter = Arc::new(ChannelFilter { channel, gate, receiver, sessions });
-        lock(&self.filters).insert(channel, filter.clone());
+        self.filters.lock().insert(channel, filter.clone());
         self.inner.listen(channel, filter);
     }
 
@@ -198,7 +193,7 @@ impl Transport for PeerFilter {
 
 impl ChannelFilter {
     fn open(&self, peer: Member, session: u64) {
-        let mut sessions = write(&self.sessions);
+        let mut sessions = self.sessions.write();
         let Some((up, admission)) = sessions.get_mut(&peer) else { return };
         if *up != session || matches!(admission, Admission::Admitted) {
             return;
@@ -210,7 +205,7 @@ impl ChannelFilter {
     }
 
     fn close(&self, peer: Member) {
-        if let Some((session, admission)) = write(&self.sessions).get_mut(&peer)
+        if let Some((session, admission)) = self.sessions.write().get_mut(&peer)
             && let Admission::Admitted = std::mem::replace(admission, Admission::Expelled)
         {
             self.receiver.event(Event::Down { peer, session: *session });
@@ -225,10 +220,10 @@ impl ChannelFilter {
                 *up == session && matches!(admission, Admission::Admitted)
             })
         };
-        if is_open(read(&self.sessions).get(&from)) {
+        if is_open(self.sessions.read().get(&from)) {
             return true;
         }
-        let mut sessions = write(&self.sessions);
+        let mut sessions = self.sessions.write();
         if let Some((up, Admission::Buffering(frames))) = sessions.get_mut(&from)
             && *up == session
         {
@@ -260,14 +255,14 @@ impl Receiver for ChannelFilter {
             }
             Event::Up { peer, session } => {
                 self.close(peer);
-                write(&self.sessions).insert(peer, (session, Admission::Buffering(Vec::new())));
+                self.sessions.write().insert(peer, (session, Admission::Buffering(Vec::new())));
                 if self.gate.upgrade().is_some_and(|gate| gate.admits(peer, session, self.channel))
                 {
                     self.open(peer, session);
                 }
             }
             Event::Down { peer, session } => {
-                let mut sessions = write(&self.sessions);
+                let mut sessions = self.sessions.write();
                 if sessions.get(&peer).is_some_and(|(up, _)| *up == session)
                     && let Some((_, Admission::Admitted)) = sessions.remove(&peer)
                 {
@@ -289,14 +284,14 @@ mod tests {
 
     impl MockInner {
         fn event(&self, event: Event) {
-            let receiver = self.0.lock().unwrap().clone();
+            let receiver = self.0.lock().clone();
             receiver.expect("a receiver is registered").event(event);
         }
     }
 
     impl MockTransport for MockInner {
         fn listen(&self, receiver: Arc<dyn Receiver>) {
-            *self.0.lock().unwrap() = Some(receiver);
+            *self.0.lock() = Some(receiver);
         }
     }
 
@@ -305,13 +300,13 @@ mod tests {
 
     impl Receiver for Recorder {
         fn event(&self, event: Event) {
-            self.0.lock().unwrap().push(event);
+            self.0.lock().push(event);
         }
     }
 
     impl Recorder {
         fn take(&self) -> Vec<Event> {
-            std::mem::take(&mut self.0.lock().unwrap())
+            std::mem::take(&mut self.0.lock())
         }
     }
 

@@ -1,16 +1,13 @@
 //! Typed queries from one member to another, and the handlers that answer them.
 
-use std::{
-    collections::BTreeMap,
-    future::ready,
-    sync::{Arc, Mutex},
-};
+use std::{collections::BTreeMap, future::ready, sync::Arc};
 
 use futures_util::{FutureExt, future::BoxFuture};
+use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::wire::Reply;
-use crate::{cluster::model::error::RejectReason, support::locks::lock};
+use crate::cluster::model::error::RejectReason;
 
 /// A request to one particular node, for operator tools. See
 /// [`Cluster::query`](crate::cluster::Cluster::query).
@@ -47,17 +44,17 @@ impl QueryHandlers {
             Ok(query) => handler(query).map(encode).boxed(),
             Err(error) => reject(format!("cannot decode the query {}: {error}", Q::NAME)),
         };
-        lock(&self.0).insert(Q::NAME, Arc::new(erased));
+        self.0.lock().insert(Q::NAME, Arc::new(erased));
     }
 
     /// Drops all handlers. They may refer to the node, and would then keep it alive.
     pub(crate) fn clear(&self) {
-        let handlers = std::mem::take(&mut *lock(&self.0));
+        let handlers = std::mem::take(&mut *self.0.lock());
         drop(handlers);
     }
 
     pub(crate) fn answer(&self, name: &str, body: &str) -> BoxFuture<'static, Reply> {
-        let handler = lock(&self.0).get(name).cloned();
+        let handler = self.0.lock().get(name).cloned();
         match handler {
             Some(handler) => handler(body),
             None => reject(format!("the node is starting, or does not serve the query {name}")),

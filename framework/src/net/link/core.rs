@@ -4,12 +4,13 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     net::IpAddr,
     sync::{
-        Arc, Mutex, OnceLock,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering::SeqCst},
     },
 };
 
 use duractor_journal::{Member, NodeId};
+use parking_lot::Mutex;
 use ractor::{ActorCell, ActorRef};
 use tokio::task::AbortHandle;
 
@@ -25,7 +26,7 @@ use super::{
     traffic::TrafficTable,
     wire::{Purpose, SenderIdentity, Token},
 };
-use crate::{net::host::Resolver, support::locks::lock};
+use crate::net::host::Resolver;
 
 /// The number of ended sessions remembered per peer, so that the peer can be notified of one that
 /// it may still consider alive.
@@ -104,17 +105,17 @@ impl LinkContext {
     }
 
     pub(crate) fn by_token(&self, token: &Token) -> Option<Arc<Link>> {
-        lock(&self.table).by_token.get(token).cloned()
+        self.table.lock().by_token.get(token).cloned()
     }
 
     /// Returns the link to a member, whether or not it has been announced.
     pub(crate) fn link(&self, peer: Member) -> Option<Arc<Link>> {
-        lock(&self.table).links.get(&peer).cloned()
+        self.table.lock().links.get(&peer).cloned()
     }
 
     /// Keeps the process behind a session from displacing another's link from now on.
     pub(crate) fn mark_foreign(&self, peer: Member, session: u64) {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         if let Some(boot) =
             table.links.get(&peer).filter(|it| it.number == session).map(|it| it.boot)
         {
@@ -124,7 +125,7 @@ impl LinkContext {
 
     /// Returns all links in node order, with clients last.
     pub(crate) fn links(&self) -> Vec<Arc<Link>> {
-        lock(&self.table).links.values().cloned().collect()
+        self.table.lock().links.values().cloned().collect()
     }
 
     /// Returns whether this address may be dialed.
@@ -139,7 +140,7 @@ impl LinkContext {
         met: &PeerInfo,
     ) -> Result<(Arc<Link>, Vec<Token>), Rejection> {
         let link = self.begin(met, true)?;
-        let lost = lock(&self.table).lost.get(&met.peer.node).cloned().unwrap_or_default();
+        let lost = self.table.lock().lost.get(&met.peer.node).cloned().unwrap_or_default();
         Ok((link, lost))
     }
 
@@ -147,7 +148,7 @@ impl LinkContext {
     pub(crate) fn begin(&self, met: &PeerInfo, dialled: bool) -> Result<Arc<Link>, Rejection> {
         let policy = self.policy.get();
         policy.deny.check(met.peer, met.credentials.as_ref().map_or(&[], |it| &it.theirs))?;
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         if table.closed {
             return Err(Rejection::new(Reason::Closing, "no new links are accepted"));
         }
@@ -203,7 +204,7 @@ impl LinkContext {
             return;
         }
         {
-            let mut table = lock(&self.table);
+            let mut table = self.table.lock();
             table.by_token.remove(&link.token);
             if table.links.get(&link.peer).is_some_and(|existing| Arc::ptr_eq(existing, link)) {
                 table.links.remove(&link.peer);
@@ -223,7 +224,7 @@ impl LinkContext {
     /// Starts and registers the task that maintains a link to an address, unless one already
     /// exists or the links are closed.
     pub(crate) fn add_dial(&self, address: &str, start: impl FnOnce() -> AbortHandle) {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         if table.closed || table.dials.contains_key(address) {
             return;
         }
@@ -233,24 +234,24 @@ impl LinkContext {
 
     /// Returns whether the first lookup of a dialed address is still in progress.
     pub(crate) fn is_resolving(&self, address: &str) -> bool {
-        lock(&self.table).resolving.contains(address)
+        self.table.lock().resolving.contains(address)
     }
 
     pub(crate) fn end_resolving(&self, address: &str) {
-        lock(&self.table).resolving.remove(address);
+        self.table.lock().resolving.remove(address);
     }
 
     /// Aborts the task that maintains a link to an address.
     pub(crate) fn drop_dial(&self, address: &str) {
         self.end_resolving(address);
-        let task = lock(&self.table).dials.remove(address);
+        let task = self.table.lock().dials.remove(address);
         task.inspect(AbortHandle::abort);
     }
 
     /// Stops accepting links and ends the existing ones.
     pub(crate) fn close(&self) {
         let links = {
-            let mut table = lock(&self.table);
+            let mut table = self.table.lock();
             table.closed = true;
             for task in std::mem::take(&mut table.dials).into_values() {
                 task.abort();

@@ -2,13 +2,10 @@
 
 use std::{
     collections::VecDeque,
-    sync::{
-        Mutex,
-        atomic::{AtomicU64, Ordering::SeqCst},
-    },
+    sync::atomic::{AtomicU64, Ordering::SeqCst},
 };
 
-use crate::support::locks::lock;
+use parking_lot::Mutex;
 
 /// The overhead charged per frame, so that empty frames are bounded too.
 const FRAME_COST: u64 = 32;
@@ -50,7 +47,7 @@ impl Credit {
     /// Reserves credit for a frame. Returns false if too many bytes are in flight.
     pub(crate) fn spend(&self, bytes: usize) -> bool {
         let bytes = bytes as u64 + FRAME_COST;
-        let mut sent = lock(&self.sent);
+        let mut sent = self.sent.lock();
         let allowed =
             fits((sent.all - sent.acked).saturating_sub(sent.secondary), bytes, self.window);
         if allowed {
@@ -63,7 +60,7 @@ impl Credit {
     /// secondary window of half the size.
     pub(crate) fn spend_secondary(&self, bytes: usize) -> bool {
         let bytes = bytes as u64 + FRAME_COST;
-        let mut sent = lock(&self.sent);
+        let mut sent = self.sent.lock();
         let allowed = fits(sent.secondary, bytes, self.window / 2);
         if allowed {
             sent.all += bytes;
@@ -76,7 +73,7 @@ impl Credit {
 
     /// Records the total number of bytes that the peer has consumed.
     pub(crate) fn ack(&self, taken: u64) {
-        let mut sent = lock(&self.sent);
+        let mut sent = self.sent.lock();
         sent.acked = sent.acked.max(taken.min(sent.all));
         while let Some((end, bytes)) = sent.secondary_frames.front().copied()
             && end <= sent.acked

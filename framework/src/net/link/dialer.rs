@@ -1,13 +1,10 @@
 //! The dialer, which maintains a link to an address.
 
-use std::{
-    net::SocketAddr,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use duractor_journal::{Member, transport::Priority};
 use futures_util::future::try_join;
+use parking_lot::Mutex;
 use tokio::{
     net::TcpStream,
     time::{sleep, timeout},
@@ -23,10 +20,7 @@ use super::{
     supervisor,
     wire::{Purpose, Token},
 };
-use crate::{
-    net::host::Host,
-    support::{locks::lock, task::Backoff},
-};
+use crate::{net::host::Host, support::task::Backoff};
 
 /// The reason why a dial failed.
 #[derive(Debug, thiserror::Error)]
@@ -143,14 +137,14 @@ async fn session(
     let guard = SetupGuard::new(core);
     let seen = Mutex::new(*last_peer);
     let decide = |met: &PeerInfo| {
-        *lock(&seen) = Some(SeenPeer { peer: met.peer, at: resolved });
+        *seen.lock() = Some(SeenPeer { peer: met.peer, at: resolved });
         let (link, lost) = core.begin_dialled(met)?;
         guard.set(&link);
         Ok((link, lost))
     };
     let handshake = handshake(core, stream, Purpose::Session, &decide);
     let met = timeout(limit, handshake).await.map_err(timed_out).flatten();
-    *last_peer = *lock(&seen);
+    *last_peer = *seen.lock();
     let (wire, _, link) = met?;
     supervisor::start(core, &link, wire);
 

@@ -15,12 +15,12 @@ use super::{
     phi::THRESHOLD,
     review,
 };
-use crate::support::{locks::lock, task::spawn};
+use crate::support::task::spawn;
 
 /// Attaches a lane's connection to its link.
 pub(crate) fn attach(core: &LinkContext, link: &Arc<Link>, class: Priority, wire: Wire) {
     {
-        let mut forming = lock(&link.forming);
+        let mut forming = link.forming.lock();
         match class {
             Priority::Data => forming.data = Some(wire),
             Priority::Bulk => forming.bulk = Some(wire),
@@ -33,7 +33,7 @@ pub(crate) fn attach(core: &LinkContext, link: &Arc<Link>, class: Priority, wire
 /// Announces a link if all of its connections are established.
 pub(crate) fn announce_if_complete(core: &LinkContext, link: &Arc<Link>) {
     let (data, bulk) = {
-        let mut forming = lock(&link.forming);
+        let mut forming = link.forming.lock();
         if !forming.session || forming.data.is_none() || forming.bulk.is_none() {
             return;
         }

@@ -1,10 +1,7 @@
 //! Fuzz targets for the bytes that peers and unauthenticated connections send. See
 //! `crate::fuzzing`.
 
-use std::{
-    io::Cursor,
-    sync::{Arc, Mutex},
-};
+use std::{io::Cursor, sync::Arc};
 
 use bytes::Bytes;
 use duractor_journal::{
@@ -12,6 +9,7 @@ use duractor_journal::{
     transport::{Channel, Event, Receiver},
 };
 use futures_util::FutureExt;
+use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use tokio::io::{join, sink};
 
@@ -25,7 +23,6 @@ use super::{
     receivers::Receivers,
     wire::{Purpose, SenderIdentity},
 };
-use crate::support::locks::lock;
 
 /// Fuzzes the handshake. The first byte selects the dialing side and the certificate, and the rest
 /// is what the peer sends.
@@ -75,7 +72,7 @@ struct CountingReceiver(Mutex<usize>);
 impl Receiver for CountingReceiver {
     fn event(&self, event: Event) {
         if let Event::Frame { frame, .. } = event {
-            *lock(&self.0) += frame.len();
+            *self.0.lock() += frame.len();
         }
     }
 }
@@ -95,7 +92,7 @@ pub(crate) fn records(data: &[u8]) {
     *link.phase() = Phase::Up;
     link.control_frame(records.to_vec().into());
     let _ = link.take_renewal().and_then(|record| super::renewal::Renewal::decode(&record));
-    let taken = *lock(&taken.0);
+    let taken = *taken.0.lock();
     assert!(taken <= records.len(), "received {taken} bytes from an input of {}", records.len());
 }
 

@@ -1,14 +1,11 @@
 //! Monitoring of a peer's heartbeats on one link.
 
-use std::sync::{
-    Mutex,
-    atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
-};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{config::LinkConfig, phi::Arrivals};
-use crate::support::locks::lock;
 
 /// Tracks when data and heartbeats arrived from a peer.
 pub(crate) struct HeartbeatMonitor {
@@ -39,7 +36,7 @@ impl HeartbeatMonitor {
     /// Records a heartbeat.
     pub(crate) fn record_heartbeat(&self) {
         let now = Instant::now();
-        let mut arrivals = lock(&self.arrivals);
+        let mut arrivals = self.arrivals.lock();
         if let Some(last) = arrivals.1.replace(now) {
             arrivals.0.note(now.saturating_duration_since(last).as_millis() as u64);
         }
@@ -58,6 +55,6 @@ impl HeartbeatMonitor {
 
     /// Returns the current suspicion level for the peer.
     pub(crate) fn phi(&self) -> Option<f64> {
-        lock(&self.arrivals).0.phi(self.silent_ms.load(SeqCst))
+        self.arrivals.lock().0.phi(self.silent_ms.load(SeqCst))
     }
 }

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeSet,
     pin::Pin,
-    sync::{Arc, Mutex},
+    sync::Arc,
     task::{Context, Poll},
 };
 
@@ -12,6 +12,7 @@ use duractor_journal::{
     transport::{Channel, Event, Receiver},
 };
 use futures_util::Stream;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use super::{
@@ -19,7 +20,6 @@ use super::{
     peer_identity::is_client,
     receivers::Receivers,
 };
-use crate::support::locks::lock;
 
 /// A change in a peer's connectivity. Clients are not reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,7 +75,7 @@ pub(crate) struct EventHub {
 impl EventHub {
     /// Announces a session. Returns false if it has already ended.
     pub(crate) fn up(&self, link: &Link) -> bool {
-        let mut changing = lock(&self.changing);
+        let mut changing = self.changing.lock();
         let Some(mut phase) = link.begin() else { return false };
         *phase = Phase::Up;
         link.set_announced(true);
@@ -101,7 +101,7 @@ impl EventHub {
     /// Announces the end of a session, after all of its frames. Returns false if it has already
     /// ended.
     pub(crate) fn down(&self, link: &Link) -> bool {
-        let mut changing = lock(&self.changing);
+        let mut changing = self.changing.lock();
         let mut phase = link.phase();
         let was = std::mem::replace(&mut *phase, Phase::Ended);
         link.set_announced(false);
@@ -125,7 +125,7 @@ impl EventHub {
         receiver: Arc<dyn Receiver>,
         links: impl FnOnce() -> Vec<Arc<Link>>,
     ) {
-        let _changing = lock(&self.changing);
+        let _changing = self.changing.lock();
         let links = links();
         let phases: Vec<_> = links.iter().map(|link| (link, link.phase())).collect();
         self.receivers.set(channel, receiver.clone());
@@ -138,7 +138,7 @@ impl EventHub {
 
     pub(crate) fn follow(&self, links: impl FnOnce() -> Vec<Arc<Link>>) -> MembershipEvents {
         let (sender, receiver) = mpsc::unbounded_channel();
-        let mut changing = lock(&self.changing);
+        let mut changing = self.changing.lock();
         let up = |link: &&Arc<Link>| link.is_up() && !is_client(link.peer);
         for link in links().iter().filter(up) {
             let _ = sender.send(Membership::PeerUp { peer: link.peer });
@@ -151,7 +151,7 @@ impl EventHub {
 
     /// Ends the subscribers' streams.
     pub(crate) fn close(&self) {
-        let mut changing = lock(&self.changing);
+        let mut changing = self.changing.lock();
         changing.closed = true;
         changing.subscribers.clear();
     }

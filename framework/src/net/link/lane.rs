@@ -13,7 +13,7 @@ use super::{
     peer::{LaneQueue, Link},
     wire::{Head, Kind, RECORD_HEAD},
 };
-use crate::support::{locks::lock, task::spawn};
+use crate::support::task::spawn;
 
 /// After this many consecutive single-frame batches, the writer stops yielding to other senders.
 const LONE_BATCH_LIMIT: u32 = 8;
@@ -64,7 +64,7 @@ async fn transmit(queue: &LaneQueue, class: Priority, mut out: Encoder) -> io::R
     // The number of consecutive single-frame batches.
     let mut lone_batches = 0_u32;
     loop {
-        std::mem::swap(&mut batch, &mut *lock(&queue.frames));
+        std::mem::swap(&mut batch, &mut *queue.frames.lock());
         if batch.is_empty() {
             queue.more.notified().await;
             // Yield so that other senders can add to the same write. Skip this if there are none,
@@ -98,7 +98,7 @@ async fn transmit(queue: &LaneQueue, class: Priority, mut out: Encoder) -> io::R
 
 /// Yields for as long as other tasks add frames to the queue.
 async fn gather(queue: &LaneQueue) {
-    let length = || lock(&queue.frames).len();
+    let length = || queue.frames.lock().len();
     for _ in 0..MAX_YIELDS {
         let before = length();
         tokio::task::yield_now().await;
@@ -186,7 +186,7 @@ mod tests {
         let mut gathering = std::pin::pin!(gather(&queue));
         for _ in 0..MAX_YIELDS {
             assert!(gathering.as_mut().now_or_never().is_none());
-            queue.frames.lock().unwrap().push_back((1, Bytes::new()));
+            queue.frames.lock().push_back((1, Bytes::new()));
         }
         assert!(gathering.now_or_never().is_some());
     }
@@ -204,7 +204,7 @@ mod tests {
         // Returns the number of polls that the writer needs to write this many frames.
         let mut polls = |frames: usize| {
             for _ in 0..frames {
-                queue.frames.lock().unwrap().push_back((1, Bytes::from_static(b"event")));
+                queue.frames.lock().push_back((1, Bytes::from_static(b"event")));
             }
             queue.more.notify_one();
             let mut written = [0; 64];

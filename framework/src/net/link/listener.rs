@@ -3,11 +3,12 @@
 use std::{
     collections::BTreeMap,
     net::{IpAddr, SocketAddr},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
 use duractor_journal::transport::Priority;
+use parking_lot::Mutex;
 use tokio::{
     net::{TcpListener, TcpStream},
     task::AbortHandle,
@@ -23,7 +24,7 @@ use super::{
     supervisor,
     wire::Purpose,
 };
-use crate::support::{locks::lock, task::spawn};
+use crate::support::task::spawn;
 
 /// Accepts connections until the task is aborted. Never blocks on a single connection.
 pub(crate) async fn run(core: Arc<LinkContext>, listener: TcpListener) {
@@ -57,7 +58,7 @@ fn start_handshake(
     let number = pending.number();
     let (core, registry) = (core.clone(), pending.clone());
     // Hold the lock, so that the task cannot deregister before it is registered.
-    let mut waiting = lock(&pending.waiting);
+    let mut waiting = pending.waiting.lock();
     let task = spawn(Box::pin(async move {
         let registration = Registration { pending: registry, number };
         let deadline = Duration::from_millis(core.config.handshake_ms);
@@ -112,7 +113,7 @@ struct Waiting {
 
 impl PendingHandshakes {
     fn number(&self) -> u64 {
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         waiting.next += 1;
         waiting.next
     }
@@ -127,7 +128,7 @@ impl PendingHandshakes {
         limit: usize,
         per_address: usize,
     ) -> Vec<(SocketAddr, AbortHandle)> {
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         let entries = &mut waiting.entries;
         let same: Vec<u64> = entries
             .iter()
@@ -153,7 +154,7 @@ struct Registration {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        lock(&self.pending.waiting).entries.remove(&self.number);
+        self.pending.waiting.lock().entries.remove(&self.number);
     }
 }
 
@@ -161,7 +162,7 @@ struct AbortAll(Arc<PendingHandshakes>);
 
 impl Drop for AbortAll {
     fn drop(&mut self) {
-        let entries = std::mem::take(&mut lock(&self.0.waiting).entries);
+        let entries = std::mem::take(&mut self.0.waiting.lock().entries);
         for (_, task) in entries.into_values() {
             task.abort();
         }

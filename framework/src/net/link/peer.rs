@@ -3,7 +3,7 @@
 use std::{
     collections::VecDeque,
     sync::{
-        Arc, Mutex, OnceLock, RwLock, RwLockWriteGuard,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
 };
@@ -13,6 +13,7 @@ use duractor_journal::{
     Member,
     transport::{Channel, Event, Priority, ProtocolVersion, SendError},
 };
+use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use ractor::{ActorCell, ActorRef};
 use tokio::{sync::Notify, task::AbortHandle};
 
@@ -30,10 +31,7 @@ use super::{
     traffic::Counters,
     wire::{Head, Kind, RECORD_HEAD, Token},
 };
-use crate::support::{
-    locks::{lock, read, write},
-    task::until,
-};
+use crate::support::task::until;
 
 /// A link's lifecycle phase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,7 +65,7 @@ pub(crate) struct LaneQueue {
 
 impl LaneQueue {
     fn push(&self, channel: Channel, frame: Bytes) {
-        lock(&self.frames).push_back((channel as u8, frame));
+        self.frames.lock().push_back((channel as u8, frame));
         self.more.notify_one();
     }
 }
@@ -170,7 +168,7 @@ impl Link {
 
     /// Waits until no frame is being dispatched, and blocks dispatch while the guard lives.
     pub(crate) fn phase(&self) -> RwLockWriteGuard<'_, Phase> {
-        write(&self.phase)
+        self.phase.write()
     }
 
     /// Like [`phase`](Self::phase), but returns `None` unless the link is forming.
@@ -179,7 +177,7 @@ impl Link {
     }
 
     fn is(&self, phase: Phase) -> bool {
-        *read(&self.phase) == phase
+        *self.phase.read() == phase
     }
 
     /// Returns whether the link is announced. Never blocks, because receivers call it while
@@ -198,12 +196,12 @@ impl Link {
 
     /// Records the proxy of the peer's gateway and marks the session as ready.
     pub(crate) fn set_remote_gateway(&self, remote_gateway: ActorRef<ControlFrame>) {
-        lock(&self.outbox).remote_gateway = Some(remote_gateway);
-        lock(&self.forming).session = true;
+        self.outbox.lock().remote_gateway = Some(remote_gateway);
+        self.forming.lock().session = true;
     }
 
     pub(crate) fn remote_gateway(&self) -> Option<ActorCell> {
-        lock(&self.outbox).remote_gateway.as_ref().map(ActorRef::get_cell)
+        self.outbox.lock().remote_gateway.as_ref().map(ActorRef::get_cell)
     }
 
     pub(crate) fn set_supervisor(&self, supervisor: ActorCell) {
@@ -212,7 +210,7 @@ impl Link {
 
     /// Registers a task to abort when the link ends.
     pub(crate) fn own_task(&self, task: AbortHandle) {
-        lock(&self.tasks).push(task);
+        self.tasks.lock().push(task);
     }
 
     /// Closes the session's connection. The effect is the same as if it had broken: the session
@@ -227,25 +225,25 @@ impl Link {
     }
 
     pub(crate) fn problem(&self) -> Option<(String, String)> {
-        lock(&self.problem).clone()
+        self.problem.lock().clone()
     }
 
     pub(crate) fn set_problem(&self, problem: Option<(String, String)>) {
-        *lock(&self.problem) = problem;
+        *self.problem.lock() = problem;
     }
 
     /// Frees the link's resources after its end has been announced.
     pub(crate) fn tear_down(&self) {
         self.gate.close();
-        for task in lock(&self.tasks).drain(..) {
+        for task in self.tasks.lock().drain(..) {
             task.abort();
         }
-        *lock(&self.forming) = Forming::default();
-        let outbox = std::mem::take(&mut *lock(&self.outbox));
+        *self.forming.lock() = Forming::default();
+        let outbox = std::mem::take(&mut *self.outbox.lock());
         drop(outbox);
-        lock(&self.data.frames).clear();
-        lock(&self.bulk.frames).clear();
-        lock(&self.early).take();
+        self.data.frames.lock().clear();
+        self.bulk.frames.lock().clear();
+        self.early.lock().take();
         if let Some(supervisor) = self.supervisor.get() {
             supervisor.stop(None);
         }
@@ -294,7 +292,7 @@ impl Link {
 
     fn record(&self, kind: Kind, channel: u8, bytes: &[u8]) {
         self.traffic.sent(RECORD_HEAD + bytes.len());
-        let mut outbox = lock(&self.outbox);
+        let mut outbox = self.outbox.lock();
         let head = Head { kind, channel, length: bytes.len() };
         outbox.records.extend_from_slice(&head.encode());
         outbox.records.extend_from_slice(bytes);
@@ -320,7 +318,7 @@ impl Link {
 
     /// Called when the session's writer has flushed all of its data to the OS.
     pub(crate) fn flushed(&self) {
-        let mut outbox = lock(&self.outbox);
+        let mut outbox = self.outbox.lock();
         outbox.busy = false;
         self.pump(&mut outbox);
     }
@@ -348,10 +346,10 @@ impl Link {
 impl Link {
     /// Handles a control frame from the session.
     pub(crate) fn control_frame(&self, records: Bytes) {
-        let phase = read(&self.phase);
+        let phase = self.phase.read();
         match *phase {
             Phase::Forming => {
-                if !lock(&self.early).keep(records) {
+                if !self.early.lock().keep(records) {
                     self.close("the peer sent too much data before the link was up");
                 }
             }
@@ -362,7 +360,7 @@ impl Link {
 
     /// Dispatches the buffered early frames, right after the link is announced.
     pub(crate) fn drain_early(&self) {
-        let early = lock(&self.early).take();
+        let early = self.early.lock().take();
         for records in early {
             self.unpack(records);
         }
@@ -394,7 +392,7 @@ impl Link {
             Kind::Renewal if bytes.len() > MAX_RENEWAL_BYTES => false,
             // Verifying it here would delay the votes and heartbeats of all peers.
             Kind::Renewal => {
-                *lock(&self.renewal) = Some(bytes);
+                *self.renewal.lock() = Some(bytes);
                 true
             }
             Kind::Unknown(_) => true,
@@ -410,7 +408,7 @@ impl Link {
     }
 
     pub(crate) fn take_renewal(&self) -> Option<Bytes> {
-        lock(&self.renewal).take()
+        self.renewal.lock().take()
     }
 
     fn take_credit(&self, bytes: &[u8]) -> bool {
@@ -424,7 +422,7 @@ impl Link {
 
     /// Handles a frame from a lane. Returns false if the link has ended.
     pub(crate) fn lane_frame(&self, class: Priority, channel: u8, frame: Bytes) -> bool {
-        let phase = read(&self.phase);
+        let phase = self.phase.read();
         if *phase != Phase::Up {
             return false;
         }

@@ -1,18 +1,14 @@
 //! The settings that can change while links are up: certificates, denied peers and the limit on
 //! clients.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use duractor_journal::{Member, NodeId};
+use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use tokio::sync::Notify;
 
 use super::{fingerprint::equivalents, rejection::Rejection, tls::Tls};
-use crate::support::locks::lock;
 
 /// How long a link outlives the CA of its peer's certificate. New files do not reach all nodes at
 /// once: Kubernetes can take a minute and a half to update a mounted secret.
@@ -71,11 +67,11 @@ impl CurrentPolicy {
     }
 
     pub(crate) fn get(&self) -> Policy {
-        lock(&self.policy).clone()
+        self.policy.lock().clone()
     }
 
     pub(crate) fn update(&self, change: impl FnOnce(&mut Policy)) {
-        change(&mut lock(&self.policy));
+        change(&mut self.policy.lock());
         self.changed.notify_waiters();
     }
 }

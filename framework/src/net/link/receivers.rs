@@ -1,10 +1,9 @@
 //! The registry of receivers, by channel.
 
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
 
 use duractor_journal::transport::{Channel, Event, Receiver};
-
-use crate::support::locks::{read, write};
+use parking_lot::RwLock;
 
 const CHANNELS: [Channel; 5] =
     [Channel::Journal, Channel::Cluster, Channel::Snapshots, Channel::Entities, Channel::Leader];
@@ -17,12 +16,12 @@ pub(crate) struct Receivers {
 
 impl Receivers {
     fn get(&self, channel: u8) -> Option<Arc<dyn Receiver>> {
-        let slots = read(&self.slots);
+        let slots = self.slots.read();
         slots.get(usize::from(channel))?.clone()
     }
 
     pub(crate) fn set(&self, channel: Channel, receiver: Arc<dyn Receiver>) {
-        let mut slots = write(&self.slots);
+        let mut slots = self.slots.write();
         slots[channel as usize] = Some(receiver);
     }
 

@@ -1,11 +1,10 @@
 //! Reasons for rejecting a connection, with a counter per reason and a rate-limited log.
 
-use std::{collections::BTreeMap, fmt, sync::Mutex, time::Duration};
+use std::{collections::BTreeMap, fmt, time::Duration};
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-
-use crate::support::locks::lock;
 
 /// The reason why a connection was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -173,13 +172,13 @@ struct Inner {
 
 impl RejectionLog {
     pub(crate) fn counts(&self) -> RejectionCounts {
-        lock(&self.inner).counts.clone()
+        self.inner.lock().counts.clone()
     }
 
     /// Records the result of dialing an address. `None` means that the dial succeeded or the
     /// address is no longer dialed.
     pub(crate) fn dialled(&self, address: &str, failure: Option<String>) {
-        let mut inner = lock(&self.inner);
+        let mut inner = self.inner.lock();
         match failure {
             Some(error) => inner.unreached.insert(address.to_owned(), error),
             None => inner.unreached.remove(address),
@@ -187,14 +186,14 @@ impl RejectionLog {
     }
 
     pub(crate) fn unreached(&self, address: &str) -> Option<String> {
-        lock(&self.inner).unreached.get(address).cloned()
+        self.inner.lock().unreached.get(address).cloned()
     }
 
     /// Counts and logs a rejection. `with` describes the peer and how the connection was made.
     pub(crate) fn note(&self, rejection: &Rejection, with: &dyn fmt::Display) {
         let Rejection { reason, by_peer, detail } = rejection;
         let suppressed = {
-            let mut inner = lock(&self.inner);
+            let mut inner = self.inner.lock();
             let Inner { counts, buckets, .. } = &mut *inner;
             let side = if *by_peer { &mut counts.by_peer } else { &mut counts.by_us };
             *side.entry(*reason).or_default() += 1;

@@ -4,15 +4,15 @@ use std::{
     collections::BTreeMap,
     fmt,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
 };
 
 use duractor_journal::{Member, NodeId};
+use parking_lot::Mutex;
 
 use super::peer_identity::is_client;
-use crate::support::locks::lock;
 
 /// The other side of some links.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,7 +71,7 @@ impl TrafficTable {
     pub(crate) fn of(&self, peer: Member) -> Arc<Counters> {
         let peer =
             if is_client(peer) { TrafficPeer::Clients } else { TrafficPeer::Node(peer.node) };
-        lock(&self.0).entry(peer).or_default().clone()
+        self.0.lock().entry(peer).or_default().clone()
     }
 
     pub(crate) fn totals(&self) -> Vec<LinkTraffic> {
@@ -80,6 +80,6 @@ impl TrafficTable {
             sent_bytes: counters.sent.load(Relaxed),
             received_bytes: counters.received.load(Relaxed),
         };
-        lock(&self.0).iter().map(total).collect()
+        self.0.lock().iter().map(total).collect()
     }
 }

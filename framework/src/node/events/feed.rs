@@ -3,18 +3,19 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::Arc,
     task::{Context, Poll, Waker},
 };
 
 use duractor_journal::{NodeId, Timestamp, env::Clock};
 use futures_util::{Stream, StreamExt};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{
     event::{NodeEvent, NodeEventId, NodeEventKind},
     observer::Change,
 };
-use crate::support::{locks::lock, ring::Ring};
+use crate::support::ring::Ring;
 
 /// The number of events that a subscriber can fall behind.
 const CAPACITY: usize = 1024;
@@ -58,7 +59,7 @@ impl Feed {
 
     pub(super) fn publish(&self, changes: Vec<Change>) {
         let at = self.clock.now();
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         for Change { node, kind, groups, is_repetition } in changes {
             let id = self.id(state.events.last() + 1);
             state.events.push((NodeEvent { id, at, node, kind }, groups, is_repetition));
@@ -68,14 +69,14 @@ impl Feed {
 
     /// Ends the subscriptions once they have received the buffered events.
     pub(super) fn close(&self) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.closed = true;
         wake_all(state);
     }
 
     /// Returns the groups that have a subscriber, and when the oldest one joined.
     pub(super) fn groups(&self) -> BTreeMap<String, u64> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let newest_first = state.subscribers.values().rev().filter_map(|it| it.group.clone());
         newest_first.map(|(group, since)| (group, since.0)).collect()
     }
@@ -83,7 +84,7 @@ impl Feed {
     /// Returns how many events the subscribers of each group have handled.
     pub(super) fn handled(&self) -> BTreeMap<String, u64> {
         let mut all = BTreeMap::new();
-        for subscriber in lock(&self.state).subscribers.values() {
+        for subscriber in self.state.lock().subscribers.values() {
             if let (Some((group, _)), 1..) = (&subscriber.group, subscriber.handled) {
                 *all.entry(group.clone()).or_default() += subscriber.handled;
             }
@@ -97,7 +98,7 @@ impl Feed {
         group: Option<&str>,
     ) -> NodeEvents {
         let now = self.clock.now();
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.last_subscriber += 1;
         let key = state.last_subscriber;
         let last = state.events.last();
@@ -159,7 +160,7 @@ impl Stream for NodeEvents {
         if std::mem::take(&mut this.has_gap) {
             return Poll::Ready(Some(this.missed(None)));
         }
-        let mut state = lock(&this.feed.state);
+        let mut state = this.feed.state.lock();
         let State { events, subscribers, closed, .. } = &mut *state;
         let Some(subscriber) = subscribers.get_mut(&this.key) else { return Poll::Ready(None) };
         subscriber.handled = subscriber.received;
@@ -182,7 +183,7 @@ impl Stream for NodeEvents {
 
 impl Drop for NodeEvents {
     fn drop(&mut self) {
-        let subscriber = lock(&self.feed.state).subscribers.remove(&self.key);
+        let subscriber = self.feed.state.lock().subscribers.remove(&self.key);
         drop(subscriber);
     }
 }
@@ -226,6 +227,6 @@ mod tests {
             assert_eq!(next(&mut events), Some((3, NodeEventKind::Missed { count: None })));
             assert_eq!(next(&mut events), None);
         }
-        assert!(lock(&feed.state).subscribers.is_empty());
+        assert!(feed.state.lock().subscribers.is_empty());
     }
 }

@@ -6,7 +6,7 @@
 use std::{
     pin::pin,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
@@ -15,6 +15,7 @@ use std::{
 use bytes::Bytes;
 use duractor_journal::{JournalError, Timestamp};
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, Semaphore, oneshot},
     time::{sleep, timeout},
@@ -44,10 +45,7 @@ use crate::{
         node_context::NodeContext,
         system_commands::note,
     },
-    support::{
-        locks::lock,
-        task::{deadline, until},
-    },
+    support::task::{deadline, until},
 };
 
 /// The time limit for one delivery attempt, even if the ask timeout is longer.
@@ -87,7 +85,7 @@ impl CallControl {
 
     /// Notifies the task if the call has changed.
     pub(super) fn update(&self, call: &PendingCall) {
-        let mut latest = lock(&self.latest);
+        let mut latest = self.latest.lock();
         if latest.0 != call.revision {
             *latest = (call.revision, call.stop.clone());
             self.changed.notify_one();
@@ -95,7 +93,7 @@ impl CallControl {
     }
 
     pub(crate) fn stop(&self) -> Option<Stop> {
-        lock(&self.latest).1.clone()
+        self.latest.lock().1.clone()
     }
 
     /// Waits until the call is stopped, or an operator asks for a retry.

@@ -6,14 +6,15 @@
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, Mutex},
+    sync::Arc,
 };
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use ractor::{ActorProcessingErr, ActorRef};
 
 use super::{Inner, Mailbox, Phase, Wake};
-use crate::{runtime::node_context::Spawn, support::locks::lock};
+use crate::runtime::node_context::Spawn;
 
 /// The number of spare actors per kind that are kept although they are not used.
 const KEPT_SPARES: usize = 16;
@@ -53,11 +54,11 @@ pub(crate) struct Seat(Mutex<Option<(Arc<Mailbox>, u32)>>);
 
 impl Seat {
     pub(crate) fn occupant(&self) -> Option<(Arc<Mailbox>, u32)> {
-        lock(&self.0).clone()
+        self.0.lock().clone()
     }
 
     pub(crate) fn vacate(&self) -> Option<(Arc<Mailbox>, u32)> {
-        lock(&self.0).take()
+        self.0.lock().take()
     }
 }
 
@@ -75,11 +76,11 @@ struct Spares {
 
 impl SpareActors {
     pub(crate) fn add(&self, actor: ActorRef<Wake>, seat: Arc<Seat>) {
-        lock(&self.0).stack.push((actor, seat));
+        self.0.lock().stack.push((actor, seat));
     }
 
     fn take(&self) -> Option<(ActorRef<Wake>, Arc<Seat>)> {
-        let mut spares = lock(&self.0);
+        let mut spares = self.0.lock();
         let spare = spares.stack.pop();
         spares.unused = spares.unused.min(spares.stack.len());
         spare
@@ -87,7 +88,7 @@ impl SpareActors {
 
     /// Stops the actors that have not been used since the last sweep.
     pub(crate) fn sweep(&self) {
-        let mut spares = lock(&self.0);
+        let mut spares = self.0.lock();
         let excess = spares.unused.saturating_sub(KEPT_SPARES);
         spares.stack.drain(..excess).for_each(|(actor, _)| actor.stop(None));
         spares.unused = spares.stack.len();
@@ -95,7 +96,7 @@ impl SpareActors {
 
     #[cfg(test)]
     pub(super) fn len(&self) -> usize {
-        lock(&self.0).stack.len()
+        self.0.lock().stack.len()
     }
 }
 
@@ -108,7 +109,7 @@ impl Mailbox {
             // This fails only if the supervisor has stopped, which means that the node has too.
             return drop(supervisor.cast(Spawn(Arc::new(seat))));
         };
-        *lock(&seat.0) = Some((self, generation));
+        *seat.0.lock() = Some((self, generation));
         // A spare actor also dies only with the node.
         if actor.cast(Wake).is_err() {
             seat.vacate();

@@ -25,7 +25,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     mem,
     sync::{
-        Arc, Mutex, MutexGuard, Weak,
+        Arc, Weak,
         atomic::{
             AtomicBool, AtomicU16, AtomicU32, AtomicUsize,
             Ordering::{Relaxed, SeqCst},
@@ -36,6 +36,7 @@ use std::{
 
 use dashmap::DashMap;
 use duractor_journal::{EntityId, JournalError, Seq, ShardId};
+use parking_lot::{Mutex, MutexGuard};
 use ractor::ActorRef;
 use tokio::{sync::Notify, time::Instant};
 
@@ -66,7 +67,6 @@ use crate::{
         watchdog::{Activity, Watched},
     },
     sharding::ownership::{Reader, ShardOwnership},
-    support::locks::lock,
 };
 
 /// The queue capacity that an idle entity retains.
@@ -275,7 +275,7 @@ impl EntityRegistry {
 
     /// Locks the idle tracker. Never lock a mailbox while holding this guard.
     pub(crate) fn idle(&self) -> MutexGuard<'_, IdleTracker<Mailbox>> {
-        lock(&self.idle)
+        self.idle.lock()
     }
 
     fn remove(&self, mailbox: &Arc<Mailbox>) {
@@ -303,7 +303,7 @@ impl Mailbox {
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
         // No user code runs under the lock, so a panic cannot leave it inconsistent.
-        lock(&self.inner)
+        self.inner.lock()
     }
 
     /// Removes the mailbox from its registry, so that later commands get a new one.

@@ -28,11 +28,12 @@ mod scheduler;
 mod task;
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
 use duractor_journal::{EntityId, ShardId, SharedShardMap, Timestamp, shard_map::PerShard};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::Notify, time::Instant};
 
 pub(crate) use self::{
@@ -61,7 +62,6 @@ use crate::{
         mailbox::{EntityRegistry, RejectedCommand},
         node_context::{DynRegistry, IndexCallback, NodeContext, WakeupScheduler},
     },
-    support::locks::lock,
 };
 
 /// The wakeup indexes of a node's shards.
@@ -82,7 +82,7 @@ struct ShardWakeups {
 
 impl ShardWakeups {
     fn book(&self) -> MutexGuard<'_, WakeupQueue> {
-        lock(&self.book)
+        self.book.lock()
     }
 }
 

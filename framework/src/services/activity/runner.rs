@@ -7,7 +7,7 @@ use std::{
     collections::{BTreeSet, VecDeque},
     panic::AssertUnwindSafe,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
@@ -15,6 +15,7 @@ use std::{
 
 use duractor_journal::{EntityId, Timestamp};
 use futures_util::{FutureExt, future::BoxFuture};
+use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, Semaphore, SemaphorePermit},
     time::sleep,
@@ -39,7 +40,6 @@ use crate::{
         node_context::NodeContext,
     },
     sharding::singleton_tracker::SingletonTracker,
-    support::locks::lock,
 };
 
 /// The number of calls to one activity that wait in memory.
@@ -108,7 +108,7 @@ impl Runner {
             // The semaphore is never closed.
             return self.permits.acquire().await.ok();
         }
-        let (queue, set) = &mut *lock(&self.parked);
+        let (queue, set) = &mut *self.parked.lock();
         queue.extend(set.insert(entity.clone()).then(|| entity.clone()));
         self.has_parked.notify_one();
         None
@@ -119,7 +119,7 @@ impl Runner {
         loop {
             self.has_parked.notified().await;
             sleep(WAKE_INTERVAL).await;
-            let (queue, set) = &mut *lock(&self.parked);
+            let (queue, set) = &mut *self.parked.lock();
             let room = MAX_WAITING.saturating_sub(self.waiting.load(Relaxed));
             for entity in queue.drain(..room.min(queue.len())) {
                 set.remove(&entity);
@@ -177,7 +177,7 @@ impl Runner {
 
     /// Records that a call will be retried at that time, or has ended.
     pub(super) fn note(&self, call: &PendingCall, retry_at: Option<Timestamp>, now: Timestamp) {
-        let (since, mut oldest) = (call.since, lock(&self.oldest_failing));
+        let (since, mut oldest) = (call.since, self.oldest_failing.lock());
         oldest.take_if(|(known, until)| *known == since || *until < now);
         if let Some(at) = retry_at.filter(|_| oldest.is_none_or(|(known, _)| since < known)) {
             *oldest = Some((since, at.plus(self.settings.of(call).timeout.saturating_mul(2))));
@@ -189,9 +189,9 @@ impl Runner {
         out.counter(names::ACTIVITY_FAILURES, self.failures.load(Relaxed));
         let running = self.settings.concurrency - self.permits.available_permits();
         out.gauge(names::ACTIVITY_RUNNING, running as u64);
-        let waiting = self.waiting.load(Relaxed) + lock(&self.parked).0.len();
+        let waiting = self.waiting.load(Relaxed) + self.parked.lock().0.len();
         out.gauge(names::ACTIVITY_WAITING, waiting as u64);
-        let oldest = lock(&self.oldest_failing).filter(|(_, until)| now <= *until);
+        let oldest = self.oldest_failing.lock().filter(|(_, until)| now <= *until);
         let age = oldest.map_or(0.0, |(since, _)| now.since(since).as_secs_f64());
         out.add(names::ACTIVITY_FAILING_AGE, Value::Gauge(age));
     }

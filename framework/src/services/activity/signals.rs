@@ -2,16 +2,17 @@
 
 use std::{
     sync::{
-        Mutex, OnceLock,
+        OnceLock,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
     time::Duration,
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::{sync::Notify, time::timeout};
 
-use crate::support::{locks::lock, task::until};
+use crate::support::task::until;
 
 /// The reason why an attempt should stop early. See
 /// [`Attempt::interrupted`](super::Attempt::interrupted).
@@ -59,21 +60,21 @@ impl Signals {
     }
 
     pub(super) fn checkpoint(&self) -> Option<Bytes> {
-        lock(&self.checkpoint).newest.clone()
+        self.checkpoint.lock().newest.clone()
     }
 
     pub(super) fn set_checkpoint(&self, value: Bytes) {
-        lock(&self.checkpoint).newest = Some(value);
+        self.checkpoint.lock().newest = Some(value);
     }
 
     /// Returns the checkpoint unless it is stored.
     pub(super) fn unsaved(&self) -> Option<Bytes> {
-        let Checkpoint { newest, saved } = &*lock(&self.checkpoint);
+        let Checkpoint { newest, saved } = &*self.checkpoint.lock();
         newest.clone().filter(|_| newest != saved)
     }
 
     pub(super) fn saved(&self, value: Bytes) {
-        lock(&self.checkpoint).saved = Some(value);
+        self.checkpoint.lock().saved = Some(value);
     }
 
     pub(super) fn heartbeat(&self) {

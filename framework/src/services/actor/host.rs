@@ -4,14 +4,11 @@
 //! is the actor's name, a slash and a suffix. Its reply is the token as 8 little-endian bytes,
 //! followed by the encoded reply.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use duractor_journal::{CommitStatus, EntityId, InvalidId, Member, ShardId, ShardMap};
+use parking_lot::Mutex;
 use ractor::ActorCell;
 use tokio::{
     sync::Semaphore,
@@ -25,10 +22,7 @@ use crate::{
     runtime::{node_context::NodeContext, wakeups::entity_in},
     services::singleton::Singleton,
     sharding::router::InboundCommand,
-    support::{
-        locks::lock,
-        task::{deadline, spawn},
-    },
+    support::task::{deadline, spawn},
 };
 
 /// The cluster level from which every member can run actors.
@@ -62,11 +56,11 @@ impl Host {
     /// Directs commands to a new instance. Once that has stopped, it rejects them by itself.
     pub(super) fn set(&self, actor: ActorCell, singleton: Singleton) {
         let permits = Arc::new(Semaphore::new(MAX_UNANSWERED));
-        *lock(&self.instance) = Some(Arc::new(Instance { actor, singleton, permits }));
+        *self.instance.lock() = Some(Arc::new(Instance { actor, singleton, permits }));
     }
 
     fn current(&self) -> Option<Arc<Instance>> {
-        let instance = lock(&self.instance).clone();
+        let instance = self.instance.lock().clone();
         instance.filter(|it| it.singleton.is_current())
     }
 }

@@ -4,14 +4,12 @@
 //! Its successor starts at the checkpoint, so a deposed reader can only send duplicates.
 
 use std::{
-    collections::BTreeSet,
-    convert::Infallible,
-    sync::{Mutex, atomic::Ordering::Relaxed},
-    time::Duration,
+    collections::BTreeSet, convert::Infallible, sync::atomic::Ordering::Relaxed, time::Duration,
 };
 
 use duractor_journal::EntityId;
 use futures_util::{StreamExt, stream};
+use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, Semaphore, mpsc},
     time::{Instant, sleep, timeout},
@@ -26,10 +24,7 @@ use super::{
     receiver::{Numbered, Sender, brief},
     window::Window,
 };
-use crate::support::{
-    locks::lock,
-    task::{Backoff, until},
-};
+use crate::support::task::{Backoff, until};
 
 /// The interval of checkpoints, at which a reader also learns of an operator's orders.
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
@@ -66,7 +61,7 @@ impl Reader<'_> {
         ending: impl Future<Output = ()>,
         observe: &(dyn Fn(&View) + Sync),
     ) {
-        lock(&self.window).read = Checkpoint { error: None, ..self.stored.checkpoint.clone() };
+        self.window.lock().read = Checkpoint { error: None, ..self.stored.checkpoint.clone() };
         let (added, mut entities) = mpsc::unbounded_channel();
         let entities = stream::poll_fn(|context| entities.poll_recv(context));
         let sending = entities.for_each_concurrent(None, |to| self.send(to));
@@ -79,7 +74,7 @@ impl Reader<'_> {
                 () = self.fetch(&added) => {}
                 () = dead_letters::retry(self.node, self.partition, &self.stored, due) => {}
             }
-            let drained = until(&self.completed, || lock(&self.window).is_empty().then_some(()));
+            let drained = until(&self.completed, || self.window.lock().is_empty().then_some(()));
             let _ = timeout(DRAIN_TIME, drained).await;
         };
         tokio::select! {
@@ -93,7 +88,7 @@ impl Reader<'_> {
     async fn store_checkpoint(&self) -> Option<View> {
         let (partition, revision) = (self.partition, self.stored.revision);
         let reach =
-            Order::Reach { partition, revision, checkpoint: lock(&self.window).checkpoint() };
+            Order::Reach { partition, revision, checkpoint: self.window.lock().checkpoint() };
         self.node.order(Some(reach), Some(partition)).await.ok()
     }
 
@@ -122,7 +117,7 @@ impl Reader<'_> {
     async fn fetch(&self, added: &mpsc::UnboundedSender<EntityId>) {
         let (source, mut backoff, mut mismatched) = (&self.node.source, RECONNECT, None);
         loop {
-            let (cursor, began) = (lock(&self.window).read.cursor, Instant::now());
+            let (cursor, began) = (self.window.lock().read.cursor, Instant::now());
             let error = match verify(source, self.partition, cursor).await {
                 Ok((bounds, None)) => {
                     mismatched = None;
@@ -156,7 +151,7 @@ impl Reader<'_> {
                 Err(error) => Some(error),
             };
             if let Some(error) = error.map(|it| brief(it.to_string())) {
-                if lock(&self.window).read.error.as_ref() != Some(&error) {
+                if self.window.lock().read.error.as_ref() != Some(&error) {
                     tracing::warn!(
                         source = source.name,
                         self.partition,
@@ -166,7 +161,7 @@ impl Reader<'_> {
                 }
                 self.update(|read| read.error = Some(error));
             }
-            if lock(&self.window).read.cursor.next > cursor.next {
+            if self.window.lock().read.cursor.next > cursor.next {
                 backoff = RECONNECT;
             }
             sleep(backoff.advance()).await;
@@ -174,7 +169,7 @@ impl Reader<'_> {
     }
 
     fn update(&self, change: impl FnOnce(&mut Checkpoint)) {
-        change(&mut lock(&self.window).read);
+        change(&mut self.window.lock().read);
     }
 
     /// Keeps the partition's end up to date. Fails with `None` if the cursor must be verified again.
@@ -186,7 +181,7 @@ impl Reader<'_> {
     }
 
     async fn check_bounds(&self) -> Result<u64, Option<BrokerError>> {
-        let (source, cursor) = (&self.node.source, lock(&self.window).read.cursor);
+        let (source, cursor) = (&self.node.source, self.window.lock().read.cursor);
         let bounds = in_time(source.broker.bounds(&source.topic, self.partition)).await?;
         self.update(|read| read.end = bounds.end);
         let fits = bounds.end >= cursor.next && bounds.topic_id == cursor.topic_id;
@@ -198,12 +193,12 @@ impl Reader<'_> {
         &self,
         added: &mpsc::UnboundedSender<EntityId>,
     ) -> Result<Infallible, Option<BrokerError>> {
-        let (source, mut cursor) = (&self.node.source, lock(&self.window).read.cursor);
+        let (source, mut cursor) = (&self.node.source, self.window.lock().read.cursor);
         cursor.next += u64::from(planted!(ReconnectSkipsRecord) && cursor.last.is_some());
         let mut chunks =
             source.broker.read(&source.topic, self.partition, cursor.next).ready_chunks(CHUNK);
         loop {
-            until(&self.completed, || lock(&self.window).has_room().then_some(())).await;
+            until(&self.completed, || self.window.lock().has_room().then_some(())).await;
             // No limit applies to a record once it is sent.
             while self.node.shared.memory.admit().is_err() {
                 sleep(INTERVAL).await;
@@ -241,14 +236,14 @@ impl Reader<'_> {
                 return Err(None);
             }
             // Without a stored hash, a successor could not tell that the topic was replaced.
-            if cursor.last.is_some() && lock(&self.window).read.cursor.last.is_none() {
+            if cursor.last.is_some() && self.window.lock().read.cursor.last.is_none() {
                 self.update(|read| read.cursor.last = cursor.last);
                 while self.store_checkpoint().await.is_none() {
                     sleep(INTERVAL).await;
                 }
             }
             self.reject(letters).await;
-            let mut window = lock(&self.window);
+            let mut window = self.window.lock();
             window.read.cursor = cursor;
             records
                 .into_iter()
@@ -269,7 +264,7 @@ impl Reader<'_> {
         let mut sender = Sender::new(&self.node.shared, &self.from);
         let (mut at_once, mut progressed) = (CHUNK / 4, Instant::now());
         loop {
-            let records = lock(&self.window).front(&to, at_once);
+            let records = self.window.lock().front(&to, at_once);
             let Some(first) = records.first() else { return };
             let permits = self.permits.acquire_many(records.len() as u32).await;
             let sent = sender.send(&records).await;
@@ -278,7 +273,7 @@ impl Reader<'_> {
                 Ok(round) => round,
                 Err((reason, delay)) => {
                     if progressed.elapsed() >= STUCK_TIME {
-                        lock(&self.window).set_stuck(first.number - 1, reason);
+                        self.window.lock().set_stuck(first.number - 1, reason);
                     }
                     at_once = 1;
                     sleep(delay).await;
@@ -293,7 +288,7 @@ impl Reader<'_> {
             }
             // An entity that stashes or defers a record refuses those that were sent behind it.
             (at_once, progressed) = ((2 * done).min(CHUNK), Instant::now());
-            let has_more = lock(&self.window).complete(&to, done);
+            let has_more = self.window.lock().complete(&to, done);
             self.completed.notify_waiters();
             if !has_more {
                 return;

@@ -4,10 +4,11 @@ use std::{
     any::TypeId,
     collections::BTreeMap,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, Mutex},
+    sync::Arc,
 };
 
 use duractor_journal::{EntityId, Tenant};
+use parking_lot::Mutex;
 
 use super::client::{Broker, Record};
 use crate::{
@@ -23,7 +24,6 @@ use crate::{
     },
     runtime::{error::NodeError, kind::Kind},
     services::projection::mask_key,
-    support::locks::lock,
 };
 
 /// Sites merge the events of such an entity, but not the offsets that it remembers.
@@ -226,7 +226,7 @@ impl Route {
 fn form_of<C: Command>() -> Result<Arc<JsonForm>, String> {
     static FORMS: Mutex<BTreeMap<TypeId, Option<Arc<JsonForm>>>> = Mutex::new(BTreeMap::new());
     let trace = || JsonForm::of_command::<C>().map(Arc::new);
-    let form = lock(&FORMS).entry(TypeId::of::<C>()).or_insert_with(trace).clone();
+    let form = FORMS.lock().entry(TypeId::of::<C>()).or_insert_with(trace).clone();
     form.ok_or_else(|| {
         format!("the command {:?} has no JSON form; map it with a function", C::NAME)
     })

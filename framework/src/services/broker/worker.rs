@@ -1,8 +1,9 @@
 //! A source's workers, which divide its partitions by number, and run a reader for each.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures_util::{FutureExt, future::join_all};
+use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, Semaphore},
     time::sleep,

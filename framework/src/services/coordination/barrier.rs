@@ -4,13 +4,10 @@
 //! stays open for all of its parties across shard moves and crashes. Waiting is not stored: an
 //! arrived party polls until it learns the outcome of its generation.
 
-use std::{
-    mem,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{mem, sync::Arc, time::Duration};
 
 use duractor_journal::{CommitStatus, Seq, ShardId, wait::Boxed};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -27,8 +24,7 @@ use super::{
 };
 use crate::{
     AskError, Command, Context, Effect, EntitySettings, Event, EventSourced, Handle, Persist,
-    runtime::entity_ref::EntityRef,
-    support::{locks::lock, task::deadline},
+    runtime::entity_ref::EntityRef, support::task::deadline,
 };
 
 /// The maximum number of parties of a barrier.
@@ -69,13 +65,13 @@ impl Gathering {
     /// Returns the outcome of a party's generation, or `None` if that generation is still waiting
     /// or the party is unknown.
     fn outcome(&self, party: Ticket) -> Option<Outcome> {
-        let (generation, opened) = lock(&self.past).of(party)?;
+        let (generation, opened) = self.past.lock().of(party)?;
         Some(if opened { Outcome::Opened(generation) } else { Outcome::Broken(generation) })
     }
 
     fn close(&mut self, opened: bool) {
         let arrived = mem::take(&mut self.arrived);
-        lock(&self.past).add(self.generation, arrived.entries(), opened);
+        self.past.lock().add(self.generation, arrived.entries(), opened);
         self.generation += 1;
         self.parties = 0;
     }
@@ -173,7 +169,7 @@ impl EventSourced for Barriers {
     }
 
     fn wants_snapshot(&self, gathering: &Gathering, _: &Gathered, revision: Seq) -> bool {
-        is_snapshot_due(gathering.arrived.entries().len() + lock(&gathering.past).len(), revision)
+        is_snapshot_due(gathering.arrived.entries().len() + gathering.past.lock().len(), revision)
     }
 }
 
@@ -191,7 +187,7 @@ impl Barriers {
         let retained = (RETAINED_PARTIES / parties.max(1)).min(RETAINED_GENERATIONS);
         let before = gathering.generation.saturating_sub(retained.into());
         self.lease_manager.with(cx.id(), |table, now| {
-            lock(&gathering.past).prune(before, |party, ttl| table.holds(now, party, ttl));
+            gathering.past.lock().prune(before, |party, ttl| table.holds(now, party, ttl));
         });
     }
 }

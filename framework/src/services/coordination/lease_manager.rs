@@ -2,17 +2,15 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, OnceLock, Weak},
+    sync::{Arc, OnceLock, Weak},
 };
 
 use duractor_journal::{EntityId, ShardId};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::lease::LeaseTable;
-use crate::{
-    runtime::{node_context::NodeContext, wakeups::depth_prefix},
-    support::locks::lock,
-};
+use crate::runtime::{node_context::NodeContext, wakeups::depth_prefix};
 
 /// All leases that this node has granted.
 #[derive(Default)]
@@ -60,7 +58,7 @@ impl LeaseManager {
         let hold = &shared.shard(shard)?.hold;
         // Lock before reading the epoch. Otherwise an epoch that has just ended could replace the
         // next epoch's table and discard its leases.
-        let mut shards = lock(&self.shards);
+        let mut shards = self.shards.lock();
         let epoch = shared.token_epoch(hold.epoch()?);
         let now =
             if planted!(LeaseByWallClock) { self.wall_clock(&shared) } else { Instant::now() };

@@ -6,11 +6,11 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, MutexGuard},
     time::Duration,
 };
 
 use duractor_journal::Seq;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -18,7 +18,6 @@ use super::{
     ids::Ticket,
     lease::{LeaseTable, Version},
 };
-use crate::support::locks::lock;
 
 /// The minimum number of events between an entity's snapshots.
 const MIN_SNAPSHOT_INTERVAL: usize = 128;
@@ -61,14 +60,14 @@ impl<V> Roster<V> {
 
     pub(super) fn insert(&mut self, ticket: Ticket, value: V) {
         self.entries.insert(ticket, value);
-        let mut checks = lock(&self.checks);
+        let mut checks = self.checks.lock();
         if checks.version.is_some() {
             checks.due.insert((None, ticket));
         }
     }
 
     pub(super) fn remove(&mut self, ticket: Ticket) -> Option<V> {
-        lock(&self.checks).dead.remove(&ticket);
+        self.checks.lock().dead.remove(&ticket);
         self.entries.remove(&ticket)
     }
 
@@ -79,7 +78,7 @@ impl<V> Roster<V> {
         now: Instant,
         ttl: fn(&V) -> Duration,
     ) -> MutexGuard<'_, Checks> {
-        let mut checks = lock(&self.checks);
+        let mut checks = self.checks.lock();
         let size = self.entries.len();
         let changed = checks.version.and_then(|version| table.changed_since(version));
         match changed.filter(|changed| changed.len() <= size && checks.due.len() <= 2 * size) {

@@ -10,7 +10,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     future::poll_fn,
     sync::{
-        Arc, Mutex, MutexGuard, Weak,
+        Arc, Weak,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     task::Poll,
@@ -18,6 +18,7 @@ use std::{
 };
 
 use duractor_journal::{CommitStatus, EntityId, ShardId, Tenant, env::Clock};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     runtime::Handle,
     sync::Notify,
@@ -36,7 +37,7 @@ use super::{
 use crate::{
     entity::{context::Kinds, error::AskError, event_sourced::EventSourced},
     runtime::{entity_ref::EntityRef, node_context::NodeContext},
-    support::{lease_clock, locks::lock, task::until},
+    support::{lease_clock, task::until},
 };
 
 /// The time limit for one attempt to renew a lease or release a ticket.
@@ -182,7 +183,7 @@ impl Inner {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
+        self.state.lock()
     }
 
     pub(super) fn check(&self) -> Result<(), CoordinationError> {

@@ -3,20 +3,21 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, OnceLock, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
 };
 
 use duractor_journal::Tenant;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::{
     options::SessionOptions,
     session::{Inner, Session},
 };
-use crate::{entity::context::Kinds, runtime::node_context::NodeContext, support::locks::lock};
+use crate::{entity::context::Kinds, runtime::node_context::NodeContext};
 
 /// How long a shutdown waits for held permits to be released.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -42,7 +43,7 @@ impl Sessions {
         options: SessionOptions,
     ) -> Session {
         let session = Session::open(shared, kinds, options);
-        let mut all = lock(&self.all);
+        let mut all = self.all.lock();
         if all.len() == all.capacity() {
             all.retain(|session| session.strong_count() > 0);
             // Pruning visits every session, so do not repeat it until their number has doubled.
@@ -77,7 +78,7 @@ impl Sessions {
         if options.tenant.is_default() {
             return self.own(shared, kinds, &options).clone();
         }
-        let (tenants, prune_at) = &mut *lock(&self.tenants);
+        let (tenants, prune_at) = &mut *self.tenants.lock();
         if tenants.len() > *prune_at {
             tenants.retain(|_, it| Arc::strong_count(&it.inner) > 1 || it.inner.has_lease());
             *prune_at = 2 * tenants.len();
@@ -93,7 +94,7 @@ impl Sessions {
     pub(crate) async fn settle(&self) {
         let until = Instant::now() + RELEASE_TIMEOUT;
         let all: Vec<_> = {
-            let all = lock(&self.all);
+            let all = self.all.lock();
             self.closed.store(true, Relaxed);
             all.iter().filter_map(Weak::upgrade).collect()
         };

@@ -5,13 +5,14 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, atomic::Ordering::Relaxed},
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
 use bytes::Bytes;
 use duractor_journal::{EntityId, JournalError, Seq, ShardId, erasure::register_of};
 use duractor_snapshot::{Criteria, Retention, Snapshot};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{
@@ -22,7 +23,6 @@ use super::{
 use crate::{
     entity::{erased_effect::BoxError, error::AskError},
     services::projection::files::remove_unregistered,
-    support::locks::lock,
 };
 
 /// How often the purge of the snapshot store charges the budget for background work.
@@ -144,7 +144,7 @@ pub(super) async fn purge(service: &Erasures) -> Result<(), BoxError> {
     let (journal, charged_at) = (shared.journal.clone(), Mutex::new(Instant::now()));
     let keep = move |entity: &EntityId, seq: Seq| {
         // Saves wait for the purge, so it does not pause. The other background work does.
-        let mut charged_at = lock(&charged_at);
+        let mut charged_at = charged_at.lock();
         if charged_at.elapsed() >= CHARGE_INTERVAL {
             journal.rest_after(std::mem::replace(&mut *charged_at, Instant::now()).elapsed());
         }

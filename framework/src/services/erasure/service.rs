@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, OnceLock, Weak},
+    sync::{Arc, OnceLock, Weak},
     time::Duration,
 };
 
@@ -12,6 +12,7 @@ use duractor_journal::{
     shard_map::PerShard,
 };
 use futures_util::StreamExt;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::Notify, time::timeout};
 
 use super::{
@@ -20,10 +21,7 @@ use super::{
     state::ErasureState,
     wire::Purged,
 };
-use crate::{
-    cluster::Cluster, entity::error::AskError, runtime::node_context::NodeContext,
-    support::locks::lock,
-};
+use crate::{cluster::Cluster, entity::error::AskError, runtime::node_context::NodeContext};
 
 /// The time limit for committing to a register.
 pub(super) const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -83,7 +81,7 @@ impl Erasures {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
+        self.state.lock()
     }
 
     pub(crate) fn map(&self) -> ShardMap {

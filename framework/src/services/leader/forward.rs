@@ -189,12 +189,10 @@ impl Receiver for EventReceiver {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{
-        Mutex,
-        atomic::{AtomicBool, Ordering::SeqCst},
-    };
+    use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
     use duractor_journal::transport::Priority;
+    use parking_lot::Mutex;
     use tokio::time::sleep;
 
     use super::*;
@@ -212,7 +210,7 @@ mod tests {
             if self.full.load(SeqCst) {
                 return Err(SendError::Full);
             }
-            self.sent.lock().unwrap().push(class);
+            self.sent.lock().push(class);
             Ok(())
         }
     }
@@ -230,7 +228,7 @@ mod tests {
             let reply = links.clone().ask(PEER, call, time_limit).await;
             assert!(matches!(reply, Err(LeaderError::Timeout)), "the mock link never replies");
         }
-        let sent = link.sent.lock().unwrap().clone();
+        let sent = link.sent.lock().clone();
         assert_eq!(sent, [Priority::Data, Priority::Data, Priority::Bulk, Priority::Bulk]);
     }
 
@@ -251,6 +249,6 @@ mod tests {
         );
         link.full.store(false, SeqCst);
         sleep(time_limit / 2).await;
-        assert_eq!(link.sent.lock().unwrap().len(), 1);
+        assert_eq!(link.sent.lock().len(), 1);
     }
 }

@@ -54,7 +54,7 @@ use crate::{
 ///
 ///     async fn project(&self, chunk: Chunk<Deposited>, _: &Singleton) -> Result<(), BoxError> {
 ///         let large = chunk.events.into_iter().filter(|one| one.event.cents >= 1_000_000);
-///         self.0.lock().unwrap().extend(large.map(|one| one.key));
+///         self.0.lock().extend(large.map(|one| one.key));
 ///         Ok(())
 ///     }
 /// }

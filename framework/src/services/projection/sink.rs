@@ -3,13 +3,14 @@
 use std::{
     future::{Future, ready},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex},
+    sync::Arc,
 };
 
 use duractor_journal::{
     Env, Position, ShardId, ShardMap, SharedShardMap, Tenant,
     encryption::{KeyUsage, Keyring},
 };
+use parking_lot::Mutex;
 
 use super::{api::Resume, files};
 use crate::{
@@ -17,7 +18,6 @@ use crate::{
     entity::{erased_effect::BoxError, error::AskError, event_sourced::EventSourced},
     runtime::entity_ref::EntityRef,
     services::{query::change::Change, singleton::Singleton},
-    support::locks::lock,
 };
 
 /// The destination of a projection. It applies changes to a read model, and usually stores each
@@ -286,11 +286,11 @@ impl Worker {
     /// on the read model is no longer being built. Clones of the worker see later changes.
     #[must_use]
     pub fn caught_up_at(&self) -> Option<Position> {
-        *lock(&self.caught_up_at)
+        *self.caught_up_at.lock()
     }
 
     pub(super) fn set_caught_up_at(&self, position: Position) {
-        *lock(&self.caught_up_at) = Some(position);
+        *self.caught_up_at.lock() = Some(position);
     }
 
     /// Returns the node's keys, if its data is encrypted.

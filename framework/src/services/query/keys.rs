@@ -187,9 +187,9 @@ mod tests {
         let end = Found::among(scanned[..9].to_vec(), &Tenant::DEFAULT, "k", 9);
         assert_eq!(end, Found { keys: vec!["a".into(), "b".into()], next: None });
 
-        let pages = std::sync::Mutex::new(vec![(1, 1, found(1)), (0, 3, end), (0, 5, found(9))]);
+        let pages = parking_lot::Mutex::new(vec![(1, 1, found(1)), (0, 3, end), (0, 5, found(9))]);
         let ask = |address: EntityId, keys: Keys| -> BoxFuture<'_, _> {
-            let (shard, missing, found) = pages.lock().expect("unpoisoned").pop().expect("a page");
+            let (shard, missing, found) = pages.lock().pop().expect("a page");
             assert_eq!((address.shard(2), keys.max), (ShardId(shard), missing));
             Box::pin(async { Ok(found) })
         };

@@ -6,7 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -16,13 +16,13 @@ use duractor_journal::{
     follow::{Filter, Page, Pages},
 };
 use futures_util::{StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
 use tokio::{sync::Notify, time::timeout};
 
 use super::matcher::Matcher;
 use crate::{
-    entity::system_state::deletion::DELETED,
-    runtime::node_context::NodeContext,
-    support::{locks::lock, task::AbortOnDrop},
+    entity::system_state::deletion::DELETED, runtime::node_context::NodeContext,
+    support::task::AbortOnDrop,
 };
 
 /// If its readers select more kinds than this, a scout reads all records.
@@ -100,7 +100,7 @@ impl Reader {
         let mut is_due = false;
         loop {
             let (matched, through, has_failed) = {
-                let scout = lock(&subscription.scout);
+                let scout = subscription.scout.lock();
                 (scout.readers[&subscription.number].matched, scout.through, scout.task.is_none())
             };
             if has_failed || matched > self.after {
@@ -121,11 +121,11 @@ impl Reader {
     /// filter's kinds.
     async fn subscribe(&mut self) -> Result<Subscription, JournalError> {
         let end = self.shared.journal.end(self.shard).await?;
-        let mut scouts = lock(&self.shared.state::<Scouts>().0);
+        let mut scouts = self.shared.state::<Scouts>().0.lock();
         let running = scouts.get(&self.shard).and_then(Weak::upgrade);
-        let handle = running.filter(|scout| lock(scout).task.is_some()).unwrap_or_default();
+        let handle = running.filter(|scout| scout.lock().task.is_some()).unwrap_or_default();
         scouts.insert(self.shard, Arc::downgrade(&handle));
-        let mut scout = lock(&handle);
+        let mut scout = handle.lock();
         if scout.number == 0 {
             scout.through = end;
         }
@@ -180,7 +180,7 @@ async fn run(
         // The replica may have been dropped during the read.
         let page = pages.next().await.and_then(Result::ok).filter(|_| journal.has_replica(shard));
         let Some(scout) = scout.upgrade() else { return };
-        let mut scout = lock(&scout);
+        let mut scout = scout.lock();
         if scout.kinds != kinds {
             // Another task has replaced this one.
             return;
@@ -195,7 +195,7 @@ async fn run(
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        let mut scout = lock(&self.scout);
+        let mut scout = self.scout.lock();
         scout.matcher.remove(self.number);
         scout.readers.remove(&self.number);
     }

@@ -1,13 +1,10 @@
 //! The check that a client's commands and replies have the shapes that the cluster recorded.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use duractor_journal::{EntityId, ShardId};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::store::{self, Read, SHARD};
@@ -20,7 +17,7 @@ use crate::{
     },
     entity::{erased_effect::Options, error::AskError},
     sharding::router::{Outgoing, Route, Router},
-    support::{locks::lock, task::deadline},
+    support::task::deadline,
 };
 
 /// How long a catalog that lacks a command is used before it is fetched again.
@@ -91,7 +88,7 @@ impl ClientShapes {
             return Err(unavailable(shard, "timed out"));
         };
         let verdict = || {
-            let known = lock(&self.known);
+            let known = self.known.lock();
             let known = known.as_ref()?;
             let agrees = |own: &Declared| agree(&known.catalog, own).map_err(|it| misread(own, it));
             let verdict = own.iter().try_for_each(agrees);
@@ -114,7 +111,7 @@ impl ClientShapes {
             events => store::catalog(&events?),
         };
         let (passed, unrecorded) = Default::default();
-        *lock(&self.known) = Some(Known { catalog, sessions, at, passed, unrecorded });
+        *self.known.lock() = Some(Known { catalog, sessions, at, passed, unrecorded });
         Ok(())
     }
 
@@ -140,7 +137,7 @@ impl ClientShapes {
         command: &CommandLayout,
         needs_fresh: bool,
     ) -> Option<Result<(), AskError>> {
-        let mut known = lock(&self.known);
+        let mut known = self.known.lock();
         let is_current = |known: &&mut Known| known.sessions == self.router.sessions();
         let known = known.as_mut().filter(|known| !needs_fresh || is_current(known))?;
         let id = (kind, command.name, command.version);

@@ -2,7 +2,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, OnceLock, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
     },
     time::Duration,
@@ -11,6 +11,7 @@ use std::{
 use bytes::Bytes;
 use duractor_journal::{Seq, ShardId, erasure::Erasure, shard_map::PerShard};
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 
 use crate::{
     cluster::model::{
@@ -28,7 +29,6 @@ use crate::{
     },
     runtime::node_context::NodeContext,
     services::erasure::state::Sites,
-    support::locks::lock,
 };
 
 /// The framework's kinds that belong to the application's data and not to one cluster.
@@ -114,16 +114,16 @@ impl SiteWatch {
     }
 
     pub(crate) fn record(&self) -> Option<(Seq, Arc<SiteRecord>)> {
-        lock(&self.record).clone()
+        self.record.lock().clone()
     }
 
     pub(crate) fn version(&self) -> Seq {
-        lock(&self.record).as_ref().map_or(Seq::ZERO, |(version, _)| *version)
+        self.record.lock().as_ref().map_or(Seq::ZERO, |(version, _)| *version)
     }
 
     /// Stores a record, unless a newer one is known. `changed` runs before any later update.
     pub(crate) fn update(&self, version: Seq, record: SiteRecord, changed: impl FnOnce()) {
-        let mut known = lock(&self.record);
+        let mut known = self.record.lock();
         if known.as_ref().is_none_or(|(known, _)| *known < version) {
             self.is_passive.store(record.role != SiteRole::Primary, SeqCst);
             *known = Some((version, Arc::new(record)));
@@ -133,7 +133,7 @@ impl SiteWatch {
 
     /// Returns whether the cluster is one of several sites, or has ever been.
     pub(crate) fn is_enabled(&self) -> bool {
-        !self.settings().name.is_empty() || lock(&self.record).is_some()
+        !self.settings().name.is_empty() || self.record.lock().is_some()
     }
 
     pub(crate) fn is_primary(&self) -> bool {
@@ -142,7 +142,7 @@ impl SiteWatch {
 
     pub(crate) fn role(&self) -> SiteRole {
         let initial = if self.is_primary() { SiteRole::Primary } else { SiteRole::Standby };
-        lock(&self.record).as_ref().map_or(initial, |(_, record)| record.role)
+        self.record.lock().as_ref().map_or(initial, |(_, record)| record.role)
     }
 
     /// Fails if the site neither is a primary nor follows one. A program may wait for readiness

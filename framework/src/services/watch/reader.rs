@@ -5,7 +5,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
@@ -15,6 +15,7 @@ use futures_util::{
     future::BoxFuture,
     stream::{self, BoxStream},
 };
+use parking_lot::Mutex;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::{Instant, sleep, timeout_at},
@@ -25,10 +26,7 @@ use crate::{
     codec::json::Json,
     entity::error::AskError,
     services::query::{error::QueryError, wire::StateImage},
-    support::{
-        locks::lock,
-        task::{AbortOnDrop, deadline},
-    },
+    support::task::{AbortOnDrop, deadline},
 };
 
 /// The maximum number of watches of a node or client. Their requests share the router's limit with
@@ -76,7 +74,7 @@ impl Default for Limits {
 impl Limits {
     fn connecting(&self, shard: ShardId) -> Arc<Semaphore> {
         let new = || Arc::new(Semaphore::new(MAX_CONNECTING));
-        lock(&self.connecting).entry(shard).or_insert_with(new).clone()
+        self.connecting.lock().entry(shard).or_insert_with(new).clone()
     }
 }
 

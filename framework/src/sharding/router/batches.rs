@@ -3,21 +3,18 @@
 //! The first frame of a burst is sent at once. Those that follow before the runtime's other tasks
 //! have had a turn are collected, and share a frame.
 
-use std::{
-    collections::BTreeMap,
-    mem,
-    sync::{Arc, Mutex},
-};
+use std::{collections::BTreeMap, mem, sync::Arc};
 
 use bytes::Bytes;
 use duractor_journal::{
     Member, ShardId,
     transport::{Channel, Priority, ProtocolVersion, SendError},
 };
+use parking_lot::Mutex;
 use tokio::{task::yield_now, time::Instant};
 
 use super::{Router, wire::Frame};
-use crate::{entity::error::AskError, net::framing::Rejection, support::locks::lock};
+use crate::{entity::error::AskError, net::framing::Rejection};
 
 /// The maximum size of the frames in a batch. It is below every link's limit for a frame.
 const MAX_BYTES: usize = 16 << 10;
@@ -44,7 +41,7 @@ impl Router {
         (frame, purpose): (Bytes, Purpose),
         is_burst: bool,
     ) -> Result<(), SendError> {
-        let mut batches = lock(&self.batches.0);
+        let mut batches = self.batches.0.lock();
         if let Some(batch) = batches.get_mut(&to)
             && frame.len() <= self.transport.max_frame_bytes()
         {
@@ -66,7 +63,7 @@ impl Router {
     async fn send_while_collecting(self: Arc<Self>, to: Member) {
         loop {
             yield_now().await;
-            let mut batches = lock(&self.batches.0);
+            let mut batches = self.batches.0.lock();
             let frames = batches.get_mut(&to).map(mem::take).unwrap_or_default();
             if frames.is_empty() {
                 batches.remove(&to);
@@ -135,7 +132,7 @@ mod tests {
                 Ok(Frame::Ask(ask)) => sizes.push(ask.payload.len()),
                 other => panic!("{other:?}"),
             });
-            let mut sent = lock(&self.1);
+            let mut sent = self.1.lock();
             sent.push(sizes);
             if sent.len() > 2 { Err(SendError::Full) } else { Ok(()) }
         }
@@ -156,7 +153,7 @@ mod tests {
                 (Router::for_test(link.clone()), deadline(Duration::from_secs(1)));
             let errors =
                 join_all(sizes.map(|it| router.rejection(it, Options::default(), until))).await;
-            assert_eq!(*lock(&link.1), frames);
+            assert_eq!(*link.1.lock(), frames);
             let is_unsent = |error: &AskError| error.commit_status() == CommitStatus::None;
             assert!(
                 errors[2..].iter().all(is_unsent) && !errors[..2].iter().any(is_unsent),

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Arc, Mutex, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -11,9 +11,8 @@ use duractor_journal::{
     Member, Transport,
     transport::{Channel, Priority, SendError},
 };
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
-
-use crate::support::locks::lock;
 
 /// The interval between attempts to send deferred replies.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(5);
@@ -73,7 +72,7 @@ impl DeferredReplies {
     /// Returns false if the queue is full.
     pub(crate) fn send(self: &Arc<Self>, to: Member, frame: Bytes, until: Instant) -> bool {
         let lane = (to, class_of(&frame));
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         let has_task = waiting.contains_key(&lane);
         let queue = waiting.entry(lane).or_default();
         if queue.bytes >= MAX_BYTES {
@@ -89,7 +88,7 @@ impl DeferredReplies {
     }
 
     fn next(&self, lane: Lane) -> Option<DeferredReply> {
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         let queue = waiting.get_mut(&lane)?;
         let Some((frame, until)) = queue.replies.pop_front() else {
             waiting.remove(&lane);
@@ -100,7 +99,7 @@ impl DeferredReplies {
     }
 
     fn put_back(&self, lane: Lane, (frame, until): DeferredReply) {
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         let queue = waiting.entry(lane).or_default();
         queue.bytes += cost(&frame);
         queue.replies.push_front((frame, until));
@@ -173,7 +172,7 @@ mod tests {
 
         /// Returns the classes of the frames sent.
         fn classes(&self) -> Vec<Priority> {
-            self.sent.lock().unwrap().iter().map(|(class, _)| *class).collect()
+            self.sent.lock().iter().map(|(class, _)| *class).collect()
         }
     }
 
@@ -183,7 +182,7 @@ mod tests {
             if frame.len() >= self.size_limit.load(SeqCst) {
                 return Err(SendError::Full);
             }
-            self.sent.lock().unwrap().push((class, frame));
+            self.sent.lock().push((class, frame));
             Ok(())
         }
     }
@@ -204,8 +203,8 @@ mod tests {
         assert!((1..=10).contains(&tries), "{tries} attempts");
         link.open();
         sleep(10 * RETRY_INTERVAL).await;
-        assert_eq!(*link.sent.lock().unwrap(), replies);
-        assert!(lock(&late.waiting).is_empty(), "the lane's task has ended");
+        assert_eq!(*link.sent.lock(), replies);
+        assert!(late.waiting.lock().is_empty(), "the lane's task has ended");
     }
 
     /// A deferred reply is not sent once its caller's deadline has passed.
@@ -215,12 +214,12 @@ mod tests {
         let late = DeferredReplies::new(link.clone(), Channel::Entities);
         assert!(late.send(PEER, Bytes::new(), Instant::now() + 2 * RETRY_INTERVAL));
         sleep(10 * RETRY_INTERVAL).await;
-        assert!(lock(&late.waiting).is_empty());
+        assert!(late.waiting.lock().is_empty());
         assert!(late.send(PEER, Bytes::new(), Instant::now()));
         link.open();
         sleep(10 * RETRY_INTERVAL).await;
-        assert!(lock(&late.waiting).is_empty());
-        assert!(link.sent.lock().unwrap().is_empty());
+        assert!(late.waiting.lock().is_empty());
+        assert!(link.sent.lock().is_empty());
     }
 
     /// Large replies are sent as Bulk, because journal heartbeats are sent as Data.
@@ -270,7 +269,7 @@ mod tests {
         for id in 1..=3 {
             router.reply((PEER, id, until), Ok(Bytes::from(vec![0; MAX_BYTES / 2])));
         }
-        let sent = link.sent.lock().unwrap().clone();
+        let sent = link.sent.lock().clone();
         let [(Priority::Data, frame)] = &sent[..] else { panic!("{} were sent", sent.len()) };
         let reported = Frame::decode(frame).expect("a frame");
         let Frame::Reply { id: 3, reply: Err(rejection) } = &reported else {

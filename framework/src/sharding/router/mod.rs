@@ -31,7 +31,7 @@ pub(crate) use self::wire::any_bytes;
 use std::{
     collections::BTreeSet,
     sync::{
-        Arc, Mutex, OnceLock, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
@@ -45,6 +45,7 @@ use duractor_journal::{
     transport::{Channel, Event, Priority, ProtocolVersion, Receiver, SendError},
 };
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::{
     runtime::Handle,
     time::{Instant, timeout, timeout_at},
@@ -73,7 +74,7 @@ use crate::{
         system_state::Origin,
     },
     net::{framing::Rejection, link::is_client, pending_requests::PendingRequests},
-    support::{locks::lock, task::deadline},
+    support::task::deadline,
 };
 
 /// The maximum number of remote commands awaiting a reply, and separately of fire-and-forget ones.
@@ -247,7 +248,7 @@ impl Router {
 
     /// Records the members on which each shard should be placed. They know its leader.
     pub(crate) fn set_placement(&self, replicas: Vec<Vec<Member>>) {
-        *lock(&self.replicas) = replicas;
+        *self.replicas.lock() = replicas;
     }
 
     /// Returns a shard's leader as last reported by other nodes.
@@ -273,7 +274,7 @@ impl Router {
         }
         let mut hints: Vec<_> = hints.collect();
         let peers = self.transport.peers();
-        let replicas = lock(&self.replicas);
+        let replicas = self.replicas.lock();
         let placed = replicas.get(usize::from(shard.0)).into_iter().flatten();
         hints.extend(placed.filter(|member| peers.contains(member)));
         drop(replicas);
@@ -676,11 +677,11 @@ mod tests {
     }
 
     /// A link to a peer with this version, which records the kind of each frame.
-    struct Recording(ProtocolVersion, std::sync::Mutex<Vec<u8>>);
+    struct Recording(ProtocolVersion, parking_lot::Mutex<Vec<u8>>);
 
     impl MockTransport for Recording {
         fn send(&self, _: Priority, frame: Bytes) -> Result<(), SendError> {
-            self.1.lock().expect("lock").push(frame[1]);
+            self.1.lock().push(frame[1]);
             Err(SendError::NotConnected)
         }
 
@@ -696,7 +697,7 @@ mod tests {
             let router = Router::for_test(link.clone());
             let metadata = Metadata::new().with("k", "v").expect("valid");
             router.rejection(0, Options { metadata, ..Options::default() }, Instant::now()).await;
-            assert_eq!(*link.1.lock().expect("lock"), [kind]);
+            assert_eq!(*link.1.lock(), [kind]);
         }
     }
 
@@ -715,7 +716,7 @@ mod tests {
             let options = Options { ack, ..Options::default() };
             let error = router.rejection(0, options, Instant::now()).await;
             assert_eq!(error.commit_status(), CommitStatus::None);
-            assert_eq!(*link.1.lock().expect("lock"), kinds);
+            assert_eq!(*link.1.lock(), kinds);
         }
     }
 }

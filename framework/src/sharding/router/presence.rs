@@ -7,7 +7,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
     time::Duration,
@@ -16,10 +16,11 @@ use std::{
 use bytes::Bytes;
 use duractor_journal::{Member, transport::ProtocolVersion};
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::{Router, batches::Purpose, wire::Frame};
-use crate::support::{locks::lock, task::deadline};
+use crate::support::task::deadline;
 
 /// How long a node that shuts down waits for a peer to stop sending tells.
 const LEAVE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -33,22 +34,22 @@ pub(super) struct Presence {
 
 impl Presence {
     pub(super) fn connected(&self, peer: Member) {
-        lock(&self.peers).insert(peer, false);
+        self.peers.lock().insert(peer, false);
     }
 
     pub(super) fn disconnected(&self, peer: Member) {
-        lock(&self.peers).remove(&peer);
+        self.peers.lock().remove(&peer);
     }
 
     pub(super) fn set_listening(&self, peer: Member, is_listening: bool) {
-        lock(&self.peers).entry(peer).and_modify(|known| *known = is_listening);
+        self.peers.lock().entry(peer).and_modify(|known| *known = is_listening);
     }
 }
 
 impl Router {
     /// Returns whether a tell may be sent to a peer, and probes the peer if not.
     pub(super) fn is_listening(&self, peer: Member) -> bool {
-        let is_listening = lock(&self.presence.peers).get(&peer) != Some(&false);
+        let is_listening = self.presence.peers.lock().get(&peer) != Some(&false);
         if !is_listening {
             // The next attempt probes again.
             let _ = Frame::Probe.encode().map(|frame| self.send_frame(peer, &frame));
@@ -72,7 +73,7 @@ impl Router {
     /// those that they sent.
     pub(crate) async fn leave(self: &Arc<Self>) {
         self.presence.is_leaving.store(true, SeqCst);
-        let mut peers: Vec<_> = lock(&self.presence.peers).keys().copied().collect();
+        let mut peers: Vec<_> = self.presence.peers.lock().keys().copied().collect();
         peers.retain(|peer| self.transport.version(*peer) >= ProtocolVersion::V7);
         join_all(peers.into_iter().map(|peer| timeout(LEAVE_TIMEOUT, self.take_leave(peer)))).await;
     }

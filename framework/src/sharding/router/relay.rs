@@ -78,16 +78,14 @@ impl Router {
 
 #[cfg(test)]
 mod tests {
-    use std::{
-        sync::{Mutex, OnceLock},
-        time::Duration,
-    };
+    use std::{sync::OnceLock, time::Duration};
 
     use bytes::Bytes;
     use duractor_journal::{
         EntityId,
         transport::{Event, Priority, Receiver, SendError},
     };
+    use parking_lot::Mutex;
 
     use super::*;
     use crate::{
@@ -110,7 +108,7 @@ mod tests {
     impl MockTransport for Older {
         fn send(&self, _: Priority, frame: Bytes) -> Result<(), SendError> {
             let Ok(Frame::Ask(ask)) = Frame::decode(&frame) else { panic!("{frame:?}") };
-            self.received.lock().expect("lock").push(ask.command.clone());
+            self.received.lock().push(ask.command.clone());
             let unknown = AskError::UnknownCommand { kind: ask.kind, command: ask.command };
             let reply = Frame::Reply { id: ask.id, reply: Err(Rejection::from(&unknown)) };
             let frame = reply.encode().expect("encodes");
@@ -144,7 +142,7 @@ mod tests {
         let error = router.ask(PEER, &outgoing, false, None, until).await.expect_err("unknown");
         assert!(matches!(error, AskError::UnknownCommand { .. }), "{error}");
         // These wire names must never change.
-        let mut received = older.received.lock().expect("lock").clone();
+        let mut received = older.received.lock().clone();
         assert_eq!(received, ["duractor.pass-on:Pay", "Pay"]);
         assert!(unmark(&mut received[0]) && !unmark(&mut received[1]));
         assert_eq!(received, ["Pay", "Pay"]);

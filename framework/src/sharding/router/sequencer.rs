@@ -7,19 +7,17 @@ use std::{
     collections::BTreeMap,
     mem,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
 };
 
 use bytes::Bytes;
 use duractor_journal::{CommitStatus, EntityId};
+use parking_lot::Mutex;
 
 use super::{Host, InboundCommand, Router, wire::Place};
-use crate::{
-    entity::{envelope::RemoteReply, erased_effect::Ticket, error::AskError},
-    support::locks::lock,
-};
+use crate::entity::{envelope::RemoteReply, erased_effect::Ticket, error::AskError};
 
 /// The minimum number of sequences that are added between two sweeps.
 const SWEEP_INTERVAL: usize = 4096;
@@ -74,9 +72,9 @@ impl Sequences {
 impl Router {
     /// Passes a command to the host if it is next in its round, and otherwise returns it.
     pub(super) fn admit(&self, host: &dyn Host, place: Place, mut inbound: InboundCommand) {
-        let shared = lock(&self.sequences).find(place.sender, &inbound.entity);
+        let shared = self.sequences.lock().find(place.sender, &inbound.entity);
         // Held until the command is in the mailbox, because rounds can arrive on different links.
-        let mut sequence = lock(&shared);
+        let mut sequence = shared.lock();
         if place.round > sequence.round {
             *sequence = Sequence { round: place.round, ..Sequence::default() };
         }

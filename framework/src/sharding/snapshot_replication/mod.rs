@@ -19,7 +19,7 @@ pub(crate) use self::wire::any_bytes;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -29,6 +29,7 @@ use duractor_journal::{
 };
 use duractor_snapshot::{Criteria, Retention, Saved, Snapshot, SnapshotStore};
 use futures_util::{StreamExt, stream};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::{Notify, mpsc},
     time::{Instant, timeout},
@@ -41,10 +42,7 @@ use self::{
 };
 use crate::{
     sharding::obsolete::is_obsolete,
-    support::{
-        locks::lock,
-        task::{AbortOnDrop, spawn},
-    },
+    support::task::{AbortOnDrop, spawn},
 };
 
 /// The time limit for a quorum to save a snapshot. If it expires, the events are kept until the
@@ -187,7 +185,7 @@ impl SnapshotReplicator {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        lock(&self.inner)
+        self.inner.lock()
     }
 
     fn ask(&self) -> PendingRequest<'_> {

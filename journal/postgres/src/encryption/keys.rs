@@ -7,19 +7,19 @@ use duractor_journal::encryption::{EncryptionError, KeyUsage};
 use crate::{
     cipher::Cipher,
     database::{FIRST, Failure, StoredKeys},
-    session::{Session, lock},
+    session::Session,
 };
 
 /// Reads the data keys. If the node lacks their master key, the session stops.
 pub(crate) async fn load(session: &Session) -> Result<(Arc<Cipher>, Arc<StoredKeys>), Failure> {
     let stored = Arc::new(session.database.keys().await?);
-    let (mut cipher, known) = lock(&session.keys).clone();
+    let (mut cipher, known) = session.keys.lock().clone();
     if known.wrapped != stored.wrapped {
         let unwrapped = unwrap(session, &stored).await.map_err(Failure::Key);
         let stop = |failure: &Failure| session.stop(failure.clone().in_shard(FIRST));
         cipher = Arc::new(unwrapped.inspect_err(stop)?);
     }
-    *lock(&session.keys) = (cipher.clone(), stored.clone());
+    *session.keys.lock() = (cipher.clone(), stored.clone());
     Ok((cipher, stored))
 }
 
@@ -40,7 +40,7 @@ pub(crate) async fn cipher_for(
     session: &Session,
     sealed: Vec<&[u8]>,
 ) -> Result<Arc<Cipher>, Failure> {
-    let cipher = lock(&session.keys).0.clone();
+    let cipher = session.keys.lock().0.clone();
     match sealed.iter().all(|value| cipher.key_of(value).is_some()) {
         true => Ok(cipher),
         false => Ok(load(session).await?.0),
@@ -52,7 +52,7 @@ pub(crate) async fn write<T, F: Future<Output = Result<T, Failure>>>(
     session: &Session,
     write: impl Fn(&Cipher) -> F,
 ) -> Result<T, Failure> {
-    let cipher = lock(&session.keys).0.clone();
+    let cipher = session.keys.lock().0.clone();
     match write(&cipher).await {
         Err(Failure::OutdatedKey) => {}
         written => return written,
@@ -64,7 +64,7 @@ pub(crate) async fn write<T, F: Future<Output = Result<T, Failure>>>(
 /// Counts the database as one file for each master key that it needs, and as an unencrypted one
 /// while it has such rows but should not.
 pub(crate) fn usage(session: &Session) -> Vec<KeyUsage> {
-    let (cipher, stored) = lock(&session.keys).clone();
+    let (cipher, stored) = session.keys.lock().clone();
     let wants_keys = session.settings.keyring.is_some() && !session.settings.allow_plaintext;
     let has_plaintext = stored.plaintext.is_some() || (stored.wrapped.is_empty() && wants_keys);
     let mut keys: Vec<_> =

@@ -11,7 +11,7 @@ use crate::{
     cipher::is_encrypted,
     database::{EventRow, FIRST, Failure, Plaintext, Rows, SnapshotRow},
     row::checksum_of,
-    session::{Session, lock},
+    session::Session,
 };
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -22,7 +22,7 @@ const STEP_BYTES: usize = 1 << 20;
 pub(super) async fn run(session: Arc<Session>) {
     loop {
         sleep(INTERVAL).await;
-        if lock(&session.keys).1.plaintext.is_some()
+        if session.keys.lock().1.plaintext.is_some()
             && let Err(error) = encrypt_all(&session).await
         {
             tracing::warn!(%error, "cannot encrypt the database's older rows; will retry");

@@ -15,7 +15,6 @@ use crate::{
         PolledShard, Renewed, Reply, Timeline, Use,
     },
     row::digest,
-    session::lock,
 };
 
 fn polled(tables: &Tables, timeline: Timeline, session: i64, is_replicated: bool) -> Polled {
@@ -198,7 +197,7 @@ impl Leasing for Connection {
         Box::pin(async move {
             let (listener, mut received) = mpsc::unbounded_channel();
             let _ = listener.send(Notice::Leases);
-            lock(&self.server).listeners.push((session, listener));
+            self.server.lock().listeners.push((session, listener));
             loop {
                 tokio::select! {
                     biased;
@@ -208,7 +207,7 @@ impl Leasing for Connection {
                     },
                     notice = outgoing.next() => match notice {
                         Some(notice) if self.is_connected() => {
-                            let listeners = &mut lock(&self.server).listeners;
+                            let listeners = &mut self.server.lock().listeners;
                             listeners.retain(|(of, it)| *of == session || it.send(notice).is_ok());
                         }
                         _ => return Ok(()),

@@ -12,22 +12,20 @@ mod snapshots;
 mod splits;
 mod tables;
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use duractor::config::backend::{
     Backend, BackendSettings, NewRestore, Restoring, SharedStorage, StorageContents,
 };
 use duractor_journal::{EntityId, Env, JournalError};
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 
 use self::{
     server::{Connection, Server},
     tables::Tables,
 };
-use crate::{database::Failure, open::open, restore, session::lock};
+use crate::{database::Failure, open::open, restore};
 
 /// A handle to a simulated database with one schema. As a [`Backend`], it ignores the URL.
 #[derive(Clone)]
@@ -60,25 +58,25 @@ impl SimulatedDatabase {
 
     /// Sets the delay of each request and each response.
     pub fn set_latency(&self, min: Duration, max: Duration) {
-        lock(&self.server).latency = (min, max.max(min));
+        self.server.lock().latency = (min, max.max(min));
     }
 
     /// Sets how many of 1,000 statements lose their connection. The request or the response is
     /// lost, or the statement runs up to 2 s later.
     pub fn set_loss(&self, per_mille: u32) {
-        lock(&self.server).loss = per_mille.into();
+        self.server.lock().loss = per_mille.into();
     }
 
     /// Sets whether a client's statements arrive, or time out.
     pub fn set_reachable(&self, client: u32, is_reachable: bool) {
-        let unreachable = &mut lock(&self.server).unreachable;
+        let unreachable = &mut self.server.lock().unreachable;
         unreachable.retain(|it| *it != client);
         unreachable.extend((!is_reachable).then_some(client));
     }
 
     /// Crashes or starts the primary. A crash makes the waiting commits visible.
     pub fn set_running(&self, is_running: bool) {
-        let mut server = lock(&self.server);
+        let mut server = self.server.lock();
         if !is_running {
             server.disconnect();
         }
@@ -87,25 +85,25 @@ impl SimulatedDatabase {
 
     /// Stops the standby. Commits then wait for it, and are invisible while they wait.
     pub fn stop_standby(&self) {
-        let server = &mut *lock(&self.server);
+        let server = &mut *self.server.lock();
         server.standby.get_or_insert_with(|| server.tables.clone());
     }
 
     /// Lets the standby catch up, which completes the waiting commits.
     pub fn start_standby(&self) {
-        let mut server = lock(&self.server);
+        let mut server = self.server.lock();
         server.standby = None;
         server.end_waits(&Ok(()));
     }
 
     /// Cancels the commits that wait for the standby, which makes them visible, and counts them.
     pub fn cancel_waiting_commits(&self) -> usize {
-        lock(&self.server).end_waits(&Err(Failure::Unreplicated))
+        self.server.lock().end_waits(&Err(Failure::Unreplicated))
     }
 
     /// Replaces the primary by the standby, which gets a running standby of its own.
     pub fn promote_standby(&self) {
-        let mut server = lock(&self.server);
+        let mut server = self.server.lock();
         let tables = server.standby.take().unwrap_or_else(|| server.tables.clone());
         server.begin_timeline(tables);
     }
@@ -113,12 +111,12 @@ impl SimulatedDatabase {
     /// Copies the visible contents.
     #[must_use]
     pub fn dump(&self) -> Image {
-        Image(lock(&self.server).tables.clone())
+        Image(self.server.lock().tables.clone())
     }
 
     /// Replaces the primary and the standby by running ones with these contents.
     pub fn restore(&self, image: &Image) {
-        lock(&self.server).begin_timeline(image.0.clone());
+        self.server.lock().begin_timeline(image.0.clone());
     }
 
     /// Ends all faults.
@@ -126,18 +124,18 @@ impl SimulatedDatabase {
         self.set_running(true);
         self.start_standby();
         self.set_loss(0);
-        lock(&self.server).unreachable.clear();
+        self.server.lock().unreachable.clear();
     }
 
     /// Makes the removal of all deleted events due.
     pub fn expire_deletions(&self) {
-        lock(&self.server).tables.deletions.values_mut().for_each(|it| it.due_at = None);
+        self.server.lock().tables.deletions.values_mut().for_each(|it| it.due_at = None);
     }
 
     /// Returns whether the row of any event or snapshot on the primary contains these bytes.
     #[must_use]
     pub fn contains(&self, bytes: &[u8]) -> bool {
-        let tables = &lock(&self.server).tables;
+        let tables = &self.server.lock().tables;
         let events = tables.events.values();
         let events = events.map(|it| [it.entity.key().as_bytes(), &it.header, &it.payload]);
         let snapshots = tables.snapshots.values().map(|it| &it.snapshot);
@@ -150,7 +148,7 @@ impl SimulatedDatabase {
     /// encrypted.
     #[must_use]
     pub fn has_rows_of(&self, entity: &EntityId) -> bool {
-        let tables = &lock(&self.server).tables;
+        let tables = &self.server.lock().tables;
         tables.streams.keys().chain(tables.snapshots.keys()).any(|(of, _)| of == entity)
     }
 }

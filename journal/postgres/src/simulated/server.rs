@@ -1,12 +1,8 @@
 //! The simulated server's replication, and the path of a statement to it and back.
 
-use std::{
-    future::pending,
-    mem::take,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{future::pending, mem::take, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use tokio::{
     sync::{mpsc, oneshot},
     time::{Instant, sleep, timeout},
@@ -14,10 +10,7 @@ use tokio::{
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::tables::Tables;
-use crate::{
-    database::{Caller, DataKeyId, Database, Failure, Notice, Reply, Timeline, Use},
-    session::lock,
-};
+use crate::database::{Caller, DataKeyId, Database, Failure, Notice, Reply, Timeline, Use};
 
 /// The longest time that a statement can still be on its way after its connection broke.
 const MAX_DELAY: Duration = Duration::from_secs(2);
@@ -182,18 +175,18 @@ impl Connection {
     }
 
     pub(super) fn is_connected(&self) -> bool {
-        let server = lock(&self.server);
+        let server = self.server.lock();
         server.is_running && !server.unreachable.contains(&self.client)
     }
 
     /// Carries a message in either direction.
     async fn travel(&self) {
         let delay = {
-            let server = &mut *lock(&self.server);
+            let server = &mut *self.server.lock();
             server.between(server.latency)
         };
         sleep(delay).await;
-        if lock(&self.server).unreachable.contains(&self.client) {
+        if self.server.lock().unreachable.contains(&self.client) {
             pending::<()>().await;
         }
     }
@@ -202,7 +195,7 @@ impl Connection {
         &self,
         statement: impl FnOnce(&mut Server) -> Executed<T> + Send + 'static,
     ) -> Executed<T> {
-        let server = &mut *lock(&self.server);
+        let server = &mut *self.server.lock();
         if !server.is_running {
             return Err(Failure::Unavailable("the connection was refused".into()));
         }

@@ -4,7 +4,7 @@
 mod table;
 
 use std::sync::{
-    Arc, Mutex,
+    Arc,
     atomic::{AtomicUsize, Ordering::Relaxed},
 };
 
@@ -16,13 +16,11 @@ use futures_util::{
     FutureExt,
     future::{self, BoxFuture, Shared},
 };
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use self::table::Table;
-use crate::{
-    database::Failure,
-    session::{Session, lock},
-};
+use crate::{database::Failure, session::Session};
 
 /// The size of the waiting snapshots from which saves are rejected.
 const MAX_QUEUED_BYTES: usize = 256 << 20;
@@ -58,7 +56,7 @@ impl PostgresSnapshots {
 
     fn submit<T: Send + 'static>(&self, job: impl FnOnce(Reply<T>) -> Job) -> Pending<T> {
         let (reply, result) = oneshot::channel();
-        if let Some(jobs) = &*lock(&self.jobs) {
+        if let Some(jobs) = &*self.jobs.lock() {
             // A failure drops `reply`.
             let _ = jobs.send(job(reply));
         }
@@ -137,7 +135,7 @@ impl SnapshotStore for PostgresSnapshots {
     }
 
     fn load(&self, entity: &EntityId, criteria: Criteria) -> Pending<Option<Snapshot>> {
-        if lock(&self.jobs).is_none() {
+        if self.jobs.lock().is_none() {
             return future::err(SnapshotError::Closed).boxed();
         }
         let (table, entity) = (self.table.clone(), entity.clone());
@@ -159,7 +157,7 @@ impl SnapshotStore for PostgresSnapshots {
     }
 
     fn shutdown(&self) -> BoxFuture<'static, ()> {
-        lock(&self.jobs).take();
+        self.jobs.lock().take();
         self.finished.clone().boxed()
     }
 }

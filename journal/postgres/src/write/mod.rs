@@ -7,7 +7,7 @@ mod queue;
 use std::{
     collections::HashMap,
     sync::{
-        Arc, Mutex, Weak,
+        Arc, Weak,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
 };
@@ -16,6 +16,7 @@ use duractor_journal::{
     AtomicHistogram, Hold, JournalError, ShardId, check::batch_bytes, wait::until,
 };
 use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
+use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, oneshot},
     time::{Duration, Instant, timeout},
@@ -29,7 +30,7 @@ use self::{
 use crate::{
     database::{Commit, Failure, Progress, Use},
     encryption,
-    session::{Session, lock},
+    session::Session,
     split::entity_rows,
 };
 
@@ -88,7 +89,7 @@ impl Writer {
             Err(error) => return done(Err(error)),
         };
         let bytes = change.batches().iter().map(batch_bytes).sum();
-        let mut queue = lock(&self.queue);
+        let mut queue = self.queue.lock();
         if queue.is_closed {
             drop(queue);
             return done(Err(JournalError::Closed));
@@ -122,18 +123,18 @@ impl Writer {
 
     /// Stops accepting writes.
     pub(crate) fn close(&self) {
-        lock(&self.queue).is_closed = true;
+        self.queue.lock().is_closed = true;
         self.changed.notify_waiters();
     }
 
     /// Waits until the writer is closed and the accepted writes have completed.
     pub(crate) async fn done(&self) {
-        until(&self.changed, || lock(&self.queue).is_done().then_some(())).await;
+        until(&self.changed, || self.queue.lock().is_done().then_some(())).await;
     }
 
     async fn run(self: Arc<Self>) {
         let next = || {
-            let mut queue = lock(&self.queue);
+            let mut queue = self.queue.lock();
             Some(queue.take()).filter(|parts| !parts.is_empty() || queue.is_done())
         };
         loop {
@@ -154,8 +155,8 @@ impl Writer {
     /// Half of the callers are enough, so that the database works while the others do.
     async fn gather(&self, completed: usize) {
         if completed > 1 {
-            let enough = (completed + lock(&self.queue).len()) / 2;
-            let has_enough = || (lock(&self.queue).len() >= enough).then_some(());
+            let enough = (completed + self.queue.lock().len()) / 2;
+            let has_enough = || (self.queue.lock().len() >= enough).then_some(());
             let _ = timeout(GATHER_TIMEOUT, until(&self.changed, has_enough)).await;
         }
         tokio::task::yield_now().await;
@@ -172,7 +173,7 @@ impl Writer {
             for (owned, writes) in parts {
                 let error = failure.clone().in_shard(owned.shard);
                 writes.into_iter().for_each(|write| (write.done)(Err(error.clone())));
-                lock(&self.queue).finish(owned.shard, Some(owned));
+                self.queue.lock().finish(owned.shard, Some(owned));
             }
             return;
         }
@@ -195,7 +196,7 @@ impl Writer {
             for (decision, done) in decisions {
                 done(owned.as_ref().map_err(Clone::clone).and(decision));
             }
-            lock(&self.queue).finish(shard, owned.ok());
+            self.queue.lock().finish(shard, owned.ok());
         }
     }
 
@@ -222,7 +223,7 @@ impl Writer {
             (write.done)(held.clone().and(Err(JournalError::NotLeader { shard, leader: None })));
         }
         let Ok(held) = held else {
-            lock(&self.queue).finish(shard, None);
+            self.queue.lock().finish(shard, None);
             return None;
         };
         let (term, index, registered) = (held.term, held.index, held.registered);

@@ -9,10 +9,10 @@ use std::{
     collections::BTreeMap,
     io,
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use super::layout::{create_atomically, read_small};
@@ -78,10 +78,6 @@ pub(crate) struct OriginFile {
     saved: Mutex<Option<Record>>,
 }
 
-fn lock(record: &Mutex<Option<Record>>) -> MutexGuard<'_, Option<Record>> {
-    record.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl OriginFile {
     /// Decides whether the directory is a copy. `names` are its files, and `tier` is set if the log
     /// has tiered history.
@@ -98,7 +94,7 @@ impl OriginFile {
         let (record, saved) = (Mutex::default(), Mutex::new(stored.clone()));
         let file = Self { env: env.clone(), dir: dir.to_owned(), record, saved };
         if stored.is_some() || tier.is_some() {
-            *lock(&file.record) = Some(file.decide(stored, tier.unwrap_or_default()));
+            *file.record.lock() = Some(file.decide(stored, tier.unwrap_or_default()));
             // A disk can be full. The next start then reaches the same verdict.
             let _ = file.track();
         }
@@ -145,7 +141,7 @@ impl OriginFile {
 
     /// Returns why the claims of a process must be left alone, if they must.
     pub(crate) fn doubt(&self, process: u64) -> Option<Origin> {
-        match *lock(&self.record).as_ref()?.inherited.get(&process)? {
+        match *self.record.lock().as_ref()?.inherited.get(&process)? {
             FOREVER => Some(Origin::Copy),
             until => (self.env.clock.now().0 < until).then_some(Origin::Unsure),
         }
@@ -153,8 +149,8 @@ impl OriginFile {
 
     /// Saves a changed record, and puts it into effect.
     fn change(&self, change: impl FnOnce(&mut Record)) -> io::Result<FirstSeen> {
-        let mut saved = lock(&self.saved);
-        let record = lock(&self.record).clone();
+        let mut saved = self.saved.lock();
+        let record = self.record.lock().clone();
         let mut record = record.unwrap_or_else(|| self.decide(None, Earlier::default()));
         change(&mut record);
         if saved.as_ref() != Some(&record) {
@@ -162,13 +158,13 @@ impl OriginFile {
             create_atomically(&*self.env.disk, &self.dir, FILE, |it| it.write_at(0, &bytes))?;
             *saved = Some(record.clone());
         }
-        Ok(lock(&self.record).insert(record).first_seen)
+        Ok(self.record.lock().insert(record).first_seen)
     }
 }
 
 impl Directory for OriginFile {
     fn origin(&self) -> Option<(Origin, Timestamp)> {
-        let (origin, since) = lock(&self.record).as_ref().map(|it| (it.origin, it.since_ms))?;
+        let (origin, since) = self.record.lock().as_ref().map(|it| (it.origin, it.since_ms))?;
         let since = Timestamp(since);
         let has_expired = origin == Origin::Unsure && self.env.clock.now() >= since.plus(DOUBT);
         Some((if has_expired { Origin::Same } else { origin }, since))
@@ -180,7 +176,7 @@ impl Directory for OriginFile {
     }
 
     fn confirm(&self, at_most: Origin) -> io::Result<()> {
-        if lock(&self.record).is_none() {
+        if self.record.lock().is_none() {
             return Ok(());
         }
         let confirm = |record: &mut Record| {

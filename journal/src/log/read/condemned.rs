@@ -7,8 +7,9 @@
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard, PoisonError},
 };
+
+use parking_lot::Mutex;
 
 use crate::{error::JournalError, log::segment::file_set::Files};
 
@@ -17,22 +18,18 @@ use crate::{error::JournalError, log::segment::file_set::Files};
 pub(crate) struct CondemnedFiles(Mutex<BTreeMap<PathBuf, JournalError>>);
 
 impl CondemnedFiles {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<PathBuf, JournalError>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Condemns a file. Returns `false` if it was already condemned.
     pub(crate) fn add(&self, path: &Path, error: JournalError) -> bool {
-        self.lock().insert(path.to_owned(), error).is_none()
+        self.0.lock().insert(path.to_owned(), error).is_none()
     }
 
     pub(crate) fn contains(&self, path: &Path) -> bool {
-        self.lock().contains_key(path)
+        self.0.lock().contains_key(path)
     }
 
     /// Forgets the files that have been replaced, and returns the errors of the others.
     pub(crate) fn review(&self, log: &Files) -> Vec<JournalError> {
-        let mut files = self.lock();
+        let mut files = self.0.lock();
         // Take the set under the lock, so that it is not older than any condemned file.
         let set = log.now();
         files.retain(|path, _| {

@@ -4,10 +4,10 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::verify::damaged_shards;
@@ -30,13 +30,9 @@ struct Damage {
 pub(crate) struct DamagedFiles(Mutex<BTreeMap<PathBuf, Damage>>);
 
 impl DamagedFiles {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Damage>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns whether a file can be rewritten, as far as is known.
     pub(crate) fn is_intact(&self, path: &Path) -> bool {
-        !self.lock().contains_key(path)
+        !self.0.lock().contains_key(path)
     }
 
     /// Records that rewriting `inputs` failed. If the cause is damage, one of them is skipped from
@@ -57,13 +53,13 @@ impl DamagedFiles {
         let error = error.clone();
         let last = damaged.last_segment();
         let damage = Damage { error, last, shards, reported: None };
-        self.lock().insert((*input).clone(), damage);
+        self.0.lock().insert((*input).clone(), damage);
         true
     }
 
     /// Forgets damage in data that has since been replaced.
     pub(crate) fn review(&self, set: &FileSet) {
-        self.lock().retain(|_, damage| {
+        self.0.lock().retain(|_, damage| {
             damage.shards.retain(|shard| !set.replaced_after(*shard, damage.last));
             !damage.shards.is_empty()
         });
@@ -72,7 +68,7 @@ impl DamagedFiles {
     /// Returns the damage that is due to be reported, by shard.
     pub(crate) fn report(&self) -> Vec<(ShardId, JournalError)> {
         let mut reports = Vec::new();
-        for damage in self.lock().values_mut() {
+        for damage in self.0.lock().values_mut() {
             if damage.reported.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL) {
                 damage.reported = Some(Instant::now());
                 reports.extend(damage.shards.iter().map(|shard| (*shard, damage.error.clone())));
@@ -83,6 +79,6 @@ impl DamagedFiles {
 
     /// Returns an error if any damage is recorded.
     pub(crate) fn check(&self) -> Result<(), JournalError> {
-        self.lock().values().next().map_or(Ok(()), |damage| Err(damage.error.clone()))
+        self.0.lock().values().next().map_or(Ok(()), |damage| Err(damage.error.clone()))
     }
 }

@@ -5,10 +5,12 @@ use std::{
     io, iter,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
 };
+
+use parking_lot::Mutex;
 
 use super::index::{BatchLocation, EntityIndex, Run, SegmentIndex};
 use crate::{
@@ -127,7 +129,7 @@ impl Live {
     /// Runs `f` with the index locked.
     pub(crate) fn with<T>(&self, f: impl FnOnce(&mut SegmentIndex) -> T) -> T {
         // Nothing panics between two related changes to the index.
-        f(&mut self.index.lock().unwrap_or_else(PoisonError::into_inner))
+        f(&mut self.index.lock())
     }
 
     /// Returns the end offset of the durable frames.
@@ -174,7 +176,7 @@ impl Live {
         least: u64,
         is_wanted: impl Fn(u64) -> bool,
     ) -> Vec<(u64, EntityId)> {
-        let mut all = self.by_hash.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.by_hash.lock();
         let order = all.entry(shard).or_default();
         order.extend(self.entities_from(shard, order.len()).map(|(at, id)| (id.hash64(), at)));
         let mut rows: Vec<(u64, u32)> = Vec::new();

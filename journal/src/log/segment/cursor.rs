@@ -1,9 +1,8 @@
 //! Ordered iteration over the entities of a sealed file.
 
-use std::{
-    collections::VecDeque,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::VecDeque, sync::Arc};
+
+use parking_lot::Mutex;
 
 use super::{
     index::EntityIndex,
@@ -130,13 +129,13 @@ impl ParkedCursors {
     const KEPT: usize = 6;
 
     pub(crate) fn park(&self, after: EntityId, cursors: Vec<Cursor>) {
-        let mut parked = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut parked = self.0.lock();
         parked.push_front((after, cursors));
         parked.truncate(Self::KEPT);
     }
 
     pub(crate) fn take(&self, after: &EntityId) -> Option<Vec<Cursor>> {
-        let mut parked = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut parked = self.0.lock();
         let at = parked.iter().position(|(last, _)| last == after)?;
         parked.remove(at).map(|(_, cursors)| cursors)
     }

@@ -4,12 +4,13 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, PoisonError, RwLock, RwLockReadGuard,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
 use bytes::BytesMut;
+use parking_lot::RwLock;
 
 use super::{
     index::Run,
@@ -112,7 +113,7 @@ impl Erased {
                         decoded.ok_or_else(corrupt)?;
                     }
                 }
-                let mut entries = self.entries.write().unwrap_or_else(PoisonError::into_inner);
+                let mut entries = self.entries.write();
                 for record in records.drain(..) {
                     if let Some(erasure) = Erasure::recorded_by(&record, 1) {
                         entries.entry(erasure.digest).or_insert(record.position.index());
@@ -123,10 +124,6 @@ impl Erased {
         }
         self.next.fetch_max(last.next().0, Ordering::AcqRel);
         Ok(())
-    }
-
-    fn entries(&self) -> RwLockReadGuard<'_, BTreeMap<[u8; 32], u64>> {
-        self.entries.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the register's last event.
@@ -143,13 +140,17 @@ impl Erased {
         let hash = hash.to_be_bytes();
         let mut least = [0; 32];
         least[..8].copy_from_slice(&hash);
-        self.entries().range(least..).next().is_some_and(|(digest, _)| digest.starts_with(&hash))
+        self.entries
+            .read()
+            .range(least..)
+            .next()
+            .is_some_and(|(digest, _)| digest.starts_with(&hash))
     }
 
     /// Returns the hashes of up to `max` erased entities.
     pub(crate) fn hashes(&self, max: usize) -> Vec<u64> {
         let hash = |digest: &[u8; 32]| digest.first_chunk().copied().map(u64::from_be_bytes);
-        self.entries().keys().take(max).filter_map(hash).collect()
+        self.entries.read().keys().take(max).filter_map(hash).collect()
     }
 
     /// Returns the index of the entry that erased an entity.
@@ -157,7 +158,7 @@ impl Erased {
         if self.is_empty() || !self.has_hash(entity.hash64()) {
             return None;
         }
-        self.entries().get(&Erasure::of(entity, 1).digest).copied()
+        self.entries.read().get(&Erasure::of(entity, 1).digest).copied()
     }
 
     /// Returns whether a rewrite may omit an entity, because a durable marker covers its erasure.

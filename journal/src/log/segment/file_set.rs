@@ -7,8 +7,10 @@ use std::{
     collections::BTreeMap,
     ops::Range,
     path::PathBuf,
-    sync::{Arc, PoisonError, RwLock, atomic::Ordering},
+    sync::{Arc, atomic::Ordering},
 };
+
+use parking_lot::RwLock;
 
 use super::{
     active::Live,
@@ -540,12 +542,12 @@ impl Files {
 
     /// Returns a snapshot of the current set.
     pub(crate) fn now(&self) -> Arc<FileSet> {
-        self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.current.read().clone()
     }
 
     /// Replaces the set with a modified copy. Files may be added and removed in any order.
     pub(crate) fn change(&self, change: impl FnOnce(&mut FileSet)) {
-        let mut current = self.current.write().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.write();
         let mut set = FileSet::clone(&current);
         change(&mut set);
         set.arrange();

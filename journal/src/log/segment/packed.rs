@@ -14,14 +14,10 @@
 //! too. A damaged block reads as filler, and the frames in it then fail their own checksums. Damage
 //! is thus reported and repaired as in any other file.
 
-use std::{
-    collections::VecDeque,
-    io,
-    path::Path,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::VecDeque, io, path::Path, sync::Arc};
 
 use lz4_flex::block::{compress_into, decompress_into, get_maximum_output_size};
+use parking_lot::Mutex;
 
 use crate::{
     disk::DiskFile,
@@ -250,17 +246,13 @@ impl Unpacked {
         Ok(Self { file, codec, stored_len, len, table, cache: Mutex::default() })
     }
 
-    fn cache(&self) -> MutexGuard<'_, VecDeque<(u64, Vec<u8>)>> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Fills `buf`, which must end within the file. Returns `false` if that would block but may
     /// not.
     fn read(&self, offset: u64, buf: &mut [u8], may_block: bool) -> io::Result<bool> {
         let mut blocks = blocks_of(offset, buf.len());
         let is_short = buf.len() <= MAX_CACHED_READ;
         while is_short && !blocks.is_empty() {
-            let cache = self.cache();
+            let cache = self.cache.lock();
             let Some((_, block)) = cache.iter().find(|it| it.0 == blocks.start) else { break };
             copy_overlap(blocks.start, block, offset, buf);
             blocks.start += 1;
@@ -268,7 +260,7 @@ impl Unpacked {
         self.decode(blocks, may_block, &mut |number, block| {
             copy_overlap(number, block, offset, buf);
             if is_short {
-                let mut cache = self.cache();
+                let mut cache = self.cache.lock();
                 cache.truncate(CACHED_BLOCKS - 1);
                 cache.push_front((number, block.to_vec()));
             }
@@ -361,7 +353,7 @@ impl DiskFile for Unpacked {
     }
 
     fn evict(&self, offset: u64, len: u64) {
-        self.cache().clear();
+        self.cache.lock().clear();
         let blocks = blocks_of(offset, len.min(self.len.saturating_sub(offset)) as usize);
         if blocks.is_empty() {
             return;

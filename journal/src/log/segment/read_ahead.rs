@@ -1,10 +1,8 @@
 //! Buffering for a rewrite, which would otherwise make two small reads for each entity.
 
-use std::{
-    collections::VecDeque,
-    io,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::VecDeque, io, sync::Arc};
+
+use parking_lot::Mutex;
 
 use super::sealed::Sealed;
 use crate::{buggify::buggify, disk::DiskFile};
@@ -36,7 +34,7 @@ impl DiskFile for ReadAhead {
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
         let within = (offset % BLOCK_BYTES as u64) as usize;
         let (start, range) = (offset - within as u64, within..within + buf.len());
-        let mut blocks = self.blocks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut blocks = self.blocks.lock();
         if range.end <= BLOCK_BYTES && blocks.iter().all(|(at, _)| *at != start) {
             let mut block = vec![0; BLOCK_BYTES];
             let len = self.file.read_at(start, &mut block).unwrap_or(0);

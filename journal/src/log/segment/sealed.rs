@@ -28,10 +28,12 @@
 use std::{
     path::PathBuf,
     sync::{
-        Arc, OnceLock, PoisonError, RwLock,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64},
     },
 };
+
+use parking_lot::RwLock;
 
 use super::{
     entity_filter::{Filtered, Scope},
@@ -245,7 +247,7 @@ impl Sealed {
     ) -> Result<Option<EntityIndex>, ReadMiss> {
         let hash = entity.hash64();
         let find = |summary: &Summary| summary.find(hash);
-        let known = self.summary.read().unwrap_or_else(PoisonError::into_inner).as_ref().map(find);
+        let known = self.summary.read().as_ref().map(find);
         let found = match known {
             Some(page) => page.map(|page| (page, Rows::new())),
             None if self.may_contain(hash, access)? => self.search(hash, access)?,
@@ -284,7 +286,7 @@ impl Sealed {
     }
 
     pub(crate) fn set_summary(&self, summary: Option<Summary>) {
-        *self.summary.write().unwrap_or_else(PoisonError::into_inner) = summary;
+        *self.summary.write() = summary;
     }
 
     /// Returns whether the file may contain an entity with this hash, according to the Bloom

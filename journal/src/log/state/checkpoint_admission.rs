@@ -3,11 +3,9 @@
 //! A checkpoint needs disk space in addition to the data that it replaces, which is removed only
 //! after installation. If space is low, checkpoints are therefore received one at a time.
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::{Instant, sleep_until, timeout},
@@ -38,10 +36,6 @@ impl Default for CheckpointAdmission {
 }
 
 impl CheckpointAdmission {
-    fn lock(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.retry_at.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Acquires a permit, to be held until the checkpoint is installed or abandoned. Returns `None`
     /// if others are ahead. `has_space` is whether there is enough disk space to receive it
     /// concurrently with others.
@@ -50,7 +44,7 @@ impl CheckpointAdmission {
             let alone = !has_space || self.is_space_low();
             let permit = self.exclusive.clone().acquire_many_owned(u32::from(alone)).await.ok()?;
             // The previous checkpoint may just have run out of space.
-            let retry_at = *self.lock();
+            let retry_at = *self.retry_at.lock();
             if let Some(retry_at) = retry_at {
                 sleep_until(retry_at).await;
             }
@@ -61,14 +55,14 @@ impl CheckpointAdmission {
 
     /// Returns whether a checkpoint ran out of disk space recently.
     pub(crate) fn is_space_low(&self) -> bool {
-        let retry_at = *self.lock();
+        let retry_at = *self.retry_at.lock();
         retry_at.is_some_and(|retry_at| retry_at.elapsed() < LOW_SPACE_PERIOD)
     }
 
     /// Records that a checkpoint ran out of disk space after running for `took`.
     pub(crate) fn record_disk_full(&self, took: Duration) {
         let retry_at = Instant::now() + (3 * took).clamp(PAUSE.0, PAUSE.1);
-        let mut known = self.lock();
+        let mut known = self.retry_at.lock();
         *known = (*known).max(Some(retry_at));
     }
 
@@ -76,7 +70,7 @@ impl CheckpointAdmission {
     /// ends because the replaced data frees some.
     pub(crate) fn installed(&self) {
         if self.is_space_low() {
-            *self.lock() = Some(Instant::now());
+            *self.retry_at.lock() = Some(Instant::now());
         }
     }
 }

@@ -1,12 +1,10 @@
 //! The log's state for a group's local replica: its entries, its vote, its last applied entry, and
 //! how much of that is durable.
 
-use std::sync::{
-    Mutex, MutexGuard, PoisonError,
-    atomic::{AtomicBool, Ordering},
-};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::apply::{Deletion, Machine};
@@ -211,11 +209,11 @@ impl Group {
     /// Locks the replica. A caller that needs both locks must lock the state machine first.
     pub(crate) fn replica(&self) -> MutexGuard<'_, Replica> {
         // The guarded code never calls user code, so it cannot panic between two related changes.
-        self.replica.lock().unwrap_or_else(PoisonError::into_inner)
+        self.replica.lock()
     }
 
     pub(crate) fn machine(&self) -> MutexGuard<'_, Machine> {
-        self.machine.lock().unwrap_or_else(PoisonError::into_inner)
+        self.machine.lock()
     }
 
     /// Records that entries were applied that no marker records yet, and wakes readers.

@@ -6,10 +6,12 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
 };
+
+use parking_lot::Mutex;
 
 use super::{
     divergence_flag, options::LogConfig, recover::Recovered, recovery_flag, shared::SharedLock,

@@ -1,12 +1,8 @@
 //! The work that a [purge](crate::Purger::purge) has asked the maintenance worker to do.
 
-use std::{
-    collections::BTreeSet,
-    path::PathBuf,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::error::JournalError;
@@ -34,7 +30,7 @@ pub(crate) struct PurgeWork {
 
 impl PurgeWork {
     pub(crate) fn lock(&self) -> MutexGuard<'_, PurgeRequests> {
-        self.requests.lock().unwrap_or_else(PoisonError::into_inner)
+        self.requests.lock()
     }
 
     /// Awaits a step that causes no work on this node.

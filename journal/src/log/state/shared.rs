@@ -3,13 +3,14 @@
 use std::{
     path::PathBuf,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, Semaphore, mpsc::UnboundedSender, oneshot},
     time::timeout,
@@ -183,12 +184,12 @@ impl DiskSpace {
         if !self.is_short.load(Ordering::Acquire) {
             return None;
         }
-        self.allocation_error.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.allocation_error.lock().clone()
     }
 
     /// Records the result of an attempt to create a segment.
     pub(crate) fn note(&self, allocation_error: Option<JournalError>) {
-        let mut known = self.allocation_error.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.allocation_error.lock();
         self.is_short.store(allocation_error.is_some(), Ordering::Release);
         *known = allocation_error;
         self.changed.notify_waiters();
@@ -345,7 +346,7 @@ impl LogContext {
         if !self.stopped.load(Ordering::Acquire) {
             return Ok(());
         }
-        match self.state.lock().unwrap_or_else(PoisonError::into_inner).clone() {
+        match self.state.lock().clone() {
             State::Open => Ok(()),
             State::Closed => Err(JournalError::Closed),
             State::Failed(cause) => Err(JournalError::Failed { cause }),
@@ -407,7 +408,7 @@ impl LogContext {
 
     /// Permanently stops accepting writes. Only a failure overrides an earlier reason.
     pub(crate) fn stop(&self, state: State) {
-        let mut current = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.state.lock();
         if matches!(*current, State::Open) || matches!(state, State::Failed(_)) {
             *current = state;
         }

@@ -1,7 +1,6 @@
 //! Measurement of the time that writes take to become durable.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
+use parking_lot::Mutex;
 use tokio::time::{Duration, Instant};
 
 /// How long a measurement stays valid, so that an idle log is not reported as slow.
@@ -29,20 +28,16 @@ struct Measured {
 }
 
 impl SyncLatency {
-    fn lock(&self) -> MutexGuard<'_, Measured> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records that a write is pending.
     pub(crate) fn write_queued(&self) {
-        self.lock().since.get_or_insert_with(Instant::now);
+        self.0.lock().since.get_or_insert_with(Instant::now);
     }
 
     /// Records that a group commit is durable. `more` returns whether writes are still pending. It
     /// is called under the lock, so that a concurrent write is not missed.
     pub(crate) fn commit_finished(&self, more: impl FnOnce() -> bool) {
         let now = Instant::now();
-        let mut measured = self.lock();
+        let mut measured = self.0.lock();
         let Some(since) = measured.since.take() else { return };
         measured.last = now.saturating_duration_since(since);
         let took_ms = measured.last.as_millis() as u64;
@@ -53,13 +48,13 @@ impl SyncLatency {
 
     /// Returns whether a write is pending, or has just become durable.
     pub(crate) fn is_busy(&self) -> bool {
-        let measured = self.lock();
+        let measured = self.0.lock();
         measured.since.is_some() || measured.ended.is_some_and(|it| it.elapsed() < BUSY_FOR)
     }
 
     /// Returns the greater of the current wait and the recent latency, in milliseconds.
     pub(crate) fn delay_ms(&self) -> u64 {
-        let measured = self.lock();
+        let measured = self.0.lock();
         let waits = measured.since.map_or(0, |since| since.elapsed().as_millis() as u64);
         let recent_ms = match measured.ended.map(|ended| ended.elapsed()) {
             Some(age) if age < 2 * SLOW && measured.last >= SLOW => {

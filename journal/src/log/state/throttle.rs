@@ -1,7 +1,6 @@
 //! Rate limiting of background work, to leave disk and network bandwidth for live traffic.
 
-use std::sync::{Mutex, PoisonError};
-
+use parking_lot::Mutex;
 use tokio::time::{Duration, Instant};
 
 /// Maximum unused time that is credited. Timers fire a millisecond or two late, which at high rates
@@ -30,7 +29,7 @@ impl Throttle {
         }
         let nanos = (bytes as u64).saturating_mul(1_000_000_000) / self.bytes_per_s;
         let now = Instant::now();
-        let mut free = self.free.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut free = self.free.lock();
         let begins = now.checked_sub(SLACK).map_or(*free, |earliest| earliest.max(*free));
         *free = begins + Duration::from_nanos(nanos);
         begins.saturating_duration_since(now)

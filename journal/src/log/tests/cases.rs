@@ -368,7 +368,7 @@ impl Offload for Later {
 
     fn worker(&self, name: &str, work: BoxFuture<'static, ()>) {
         if name == "duractor-log-maintenance" {
-            *self.0.lock().unwrap() = Some(work);
+            *self.0.lock() = Some(work);
         } else {
             tokio::spawn(work);
         }
@@ -386,7 +386,7 @@ async fn checkpoint_waits_for_next_segment_without_blocking_commits() {
     assert!(installed.as_mut().now_or_never().is_none());
     vote(&group, 1).await.unwrap();
     assert!(installed.as_mut().now_or_never().is_none(), "the writer created a segment");
-    let maintenance = later.0.lock().unwrap().take().unwrap();
+    let maintenance = later.0.lock().take().unwrap();
     tokio::spawn(maintenance);
     installed.await.unwrap();
 }

@@ -369,7 +369,7 @@ fn gate(disk: &CrashDisk, env: Env) -> (Env, Paths, threads::Sender<()>, Paths) 
         };
         if waits {
             // An error means that the test dropped the sender and no longer blocks the disk.
-            let _ = permits.lock().unwrap().recv();
+            let _ = permits.lock().recv();
         }
     });
     (Env { disk: Arc::new(disk.clone()), ..env }, creations, permit, renames)

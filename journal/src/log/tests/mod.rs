@@ -20,7 +20,7 @@ use std::{
     path::Path,
     pin::pin,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
@@ -31,6 +31,7 @@ use futures_util::{
     FutureExt, StreamExt, TryStreamExt,
     future::{BoxFuture, try_join_all},
 };
+use parking_lot::Mutex;
 use tokio::{
     sync::{mpsc, oneshot},
     time::{Instant, sleep, timeout},

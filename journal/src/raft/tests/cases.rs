@@ -94,10 +94,10 @@ impl Transport for SingleFrameTransport {
     }
 
     fn send(&self, to: Member, _: Channel, _: Priority, frame: Bytes) -> Result<(), SendError> {
-        if std::mem::replace(&mut *lock(&self.full), true) {
+        if std::mem::replace(&mut *self.full.lock(), true) {
             return Err(SendError::Full);
         }
-        let (full, listener) = (self.full.clone(), lock(&self.listener).clone());
+        let (full, listener) = (self.full.clone(), self.listener.lock().clone());
         let (header, body) = wire::parse(frame).expect("well-formed");
         let (seq, request) = wire::decode_append(SHARD, &body).expect("entries");
         let last = request.entries.last().map(|entry| entry.log_id);
@@ -106,7 +106,7 @@ impl Transport for SingleFrameTransport {
         let delay = Duration::from_millis(5) + self.delay;
         tokio::spawn(async move {
             sleep(delay).await;
-            *lock(&full) = false;
+            *full.lock() = false;
             listener.expect("listens").event(Event::Frame { from: to, session: 1, frame });
         });
         if !self.stall.is_zero() {
@@ -117,7 +117,7 @@ impl Transport for SingleFrameTransport {
     }
 
     fn listen(&self, _: Channel, receiver: Arc<dyn Receiver>) {
-        *lock(&self.listener) = Some(receiver);
+        *self.listener.lock() = Some(receiver);
     }
 
     fn reach(&self, _: &str) {}
@@ -219,7 +219,7 @@ async fn new_leader_does_not_resend_entries() {
     for node in &cluster.nodes {
         poll_every(1, || node.group(SHARD).last_index >= Some(last)).await;
     }
-    lock(&cluster.net.sent).clear();
+    cluster.net.sent.lock().clear();
     let next = (1..=3).map(member).find(|next| Some(*next) != first.group(SHARD).leader);
     transfer(&first, next.expect("another")).await;
     poll_every(1, || cluster.nodes.iter().all(|it| it.group(SHARD).applied_index > Some(last)))
@@ -241,7 +241,7 @@ async fn leadership_transfer_uses_data_lane() {
     let cluster = Cluster::of_three().await;
     let (first, _) = cluster.claim().await;
     let next = (1..=3).map(member).find(|next| Some(*next) != first.group(SHARD).leader);
-    lock(&cluster.net.sent).clear();
+    cluster.net.sent.lock().clear();
     transfer(&first, next.expect("another")).await;
     let transfer_class = |(class, header, body): (Priority, wire::Header, Bytes)| {
         let call = if header.kind == Kind::Call { Call::decode(&body) } else { None };
@@ -255,13 +255,13 @@ async fn leadership_transfer_uses_data_lane() {
     assert!(!classes.is_empty());
     assert!(classes.iter().all(|class| *class == Priority::Data), "{classes:?}");
 
-    *lock(&cluster.net.full) = true;
+    *cluster.net.full.lock() = true;
     let (requester, _wanted) = Peers::new(cluster.net.transport(member(9)), 0);
     // A transfer between nonexistent members has no effect.
     let transfer = Call::Transfer { from: RaftVote::new(0, 0), to: 0, last: None };
     let response = requester.call(member(1), SHARD, &transfer, Duration::from_secs(10)).await;
     assert!(matches!(response, Ok(Response::Done)), "{response:?}");
-    *lock(&cluster.net.full) = false;
+    *cluster.net.full.lock() = false;
     cluster.end().await;
 }
 
@@ -269,7 +269,7 @@ async fn leadership_transfer_uses_data_lane() {
 #[tokio::test(start_paused = true)]
 async fn transferring_leader_sends_unsolicited_vote() {
     let (cluster, owner, next) = ready_for_transfer().await;
-    lock(&cluster.net.sent).clear();
+    cluster.net.sent.lock().clear();
     transfer(&owner, next).await;
     let unsolicited = |(_, header, body): (Priority, wire::Header, Bytes)| {
         let unsolicited = header.kind == Kind::Response && header.id == wire::UNSOLICITED_ID;
@@ -285,12 +285,12 @@ async fn transferring_leader_sends_unsolicited_vote() {
 #[tokio::test(start_paused = true)]
 async fn transfer_fails_once_another_member_leads() {
     let (cluster, owner, next) = ready_for_transfer().await;
-    lock(&cluster.net.cut).insert(next);
+    cluster.net.cut.lock().insert(next);
     let began = tokio::time::Instant::now();
     let transferred = owner.transfer_leadership(SHARD, next).await;
     assert!(matches!(transferred, Err(JournalError::Membership { .. })), "{transferred:?}");
     assert!(began.elapsed() < Duration::from_millis(1_500), "{:?}", began.elapsed());
-    lock(&cluster.net.cut).clear();
+    cluster.net.cut.lock().clear();
     cluster.end().await;
 }
 
@@ -317,11 +317,11 @@ async fn new_leader_owns_shard_before_any_append_response() {
     let at = cluster.index_of(&first);
     let next = (at + 1) % 3;
     let owners = cluster.nodes[next].ownerships();
-    *lock(&cluster.net.drop_append_responses) = true;
+    *cluster.net.drop_append_responses.lock() = true;
     transfer(&first, member(next as u32 + 1)).await;
     let owned = timeout(Duration::from_secs(2), until_owner(owners));
     owned.await.expect("the new leader owns the shard");
-    *lock(&cluster.net.drop_append_responses) = false;
+    *cluster.net.drop_append_responses.lock() = false;
     cluster.end().await;
 }
 
@@ -372,12 +372,12 @@ async fn cached_lease_is_invalidated_when_leadership_may_change() {
     owner.barrier(SHARD).await.expect("leads");
     assert!(owner.is_confirmed(SHARD, epoch));
     // No other node receives the transfer, and no time passes.
-    lock(&cluster.net.cut).insert(leader);
+    cluster.net.cut.lock().insert(leader);
     let replica = owner.replica(SHARD).expect("runs");
     replica.raft.trigger().transfer_leader(next.to_u64()).await.expect("runs");
     settle().await;
     assert!(!owner.is_confirmed(SHARD, epoch), "a leadership transfer has started");
-    lock(&cluster.net.cut).clear();
+    cluster.net.cut.lock().clear();
     cluster.end().await;
 }
 
@@ -391,11 +391,11 @@ async fn entries_wait_for_link_capacity() {
     let lagging = &leader.network.lagging;
     let request = |index| request(1, blank(index));
     // At first, other traffic fills the link.
-    *lock(&single_frame.full) = true;
+    *single_frame.full.lock() = true;
     let full = single_frame.full.clone();
     tokio::spawn(async move {
         sleep(Duration::from_millis(100)).await;
-        *lock(&full) = false;
+        *full.lock() = false;
     });
     let responses = stream(&mut link, (0..5).map(request)).await;
     let responses: Vec<_> = responses.into_iter().map(|it| it.expect("not lost")).collect();
@@ -408,7 +408,7 @@ async fn entries_wait_for_link_capacity() {
     assert!(matches!(responses.as_slice(), [Err(_)]), "{responses:?}");
 
     // A link that stays full counts as unreachable.
-    *lock(&single_frame.full) = true;
+    *single_frame.full.lock() = true;
     let responses = stream(&mut link, [request(0)]).await;
     assert!(matches!(responses.as_slice(), [Err(_)]), "{responses:?}");
 }
@@ -437,12 +437,12 @@ async fn heartbeats_get_through_when_data_lane_is_full() {
     let (owner, _) = cluster.claim().await;
     wait_until_replicated(&owner).await;
     let replica = owner.replica(SHARD).expect("runs");
-    *lock(&cluster.net.full) = true;
+    *cluster.net.full.lock() = true;
     for _ in 0..40 {
         sleep(Duration::from_millis(50)).await;
         assert!(matches!(replica.ownership(true), Ownership::Mine { .. }));
     }
-    *lock(&cluster.net.full) = false;
+    *cluster.net.full.lock() = false;
     cluster.end().await;
 }
 
@@ -697,7 +697,7 @@ async fn writes_wait_briefly_for_the_entry_in_flight() {
     settle().await;
     let first = owner.group(SHARD).last_index.expect("a claim");
     let entries = || owner.group(SHARD).last_index.expect("a claim") - first;
-    *lock(&cluster.net.drop_append_responses) = true;
+    *cluster.net.drop_append_responses.lock() = true;
     for expected in 0..3 {
         drop(owner.append(batch(epoch, expected, "x")));
         sleep(Duration::from_millis(1)).await;

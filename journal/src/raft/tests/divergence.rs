@@ -39,7 +39,7 @@ async fn elect(nodes: &mut Nodes) -> (u32, Term) {
 #[tokio::test(start_paused = true)]
 async fn second_leader_of_a_term_is_deposed_before_it_commits() {
     let (mut nodes, term) = rolled_back(true).await;
-    *lock(&nodes.net.drop_append_responses) = true;
+    *nodes.net.drop_append_responses.lock() = true;
     let (leader, again) = elect(&mut nodes).await;
     assert_eq!(again, term, "the copy has forgotten its vote");
     nodes.kill(5 - leader);
@@ -57,7 +57,7 @@ async fn second_leader_of_a_term_is_deposed_before_it_commits() {
     let reply = inbound::take(&replica, request, 0).await.expect("the engine runs");
     assert!(reply.is_none(), "node 1 follows the second leader");
     assert!(log_end(&replica).await.expect("the engine runs").vote.leader_id.term > term.0);
-    *lock(&nodes.net.drop_append_responses) = false;
+    *nodes.net.drop_append_responses.lock() = false;
     nodes.expect(&["a", "b"]).await;
 }
 

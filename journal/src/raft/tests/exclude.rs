@@ -24,7 +24,7 @@ async fn follower_keeps_every_commit_and_outwaits_the_lease() {
     let (cluster, old, new, epoch) = pair().await;
     let both = [id(&cluster, &old), id(&cluster, &new)];
     old.barrier(SHARD).await.expect("leads");
-    lock(&cluster.net.cut).insert(both[0]);
+    cluster.net.cut.lock().insert(both[0]);
     let lost = old.append(batch(epoch, 1, "lost"));
     assert!(new.continue_without(SHARD, member(3)).await.is_err(), "node 3 is not its peer");
     new.continue_without(SHARD, both[0]).await.expect("has every commit");
@@ -35,7 +35,7 @@ async fn follower_keeps_every_commit_and_outwaits_the_lease() {
     new.append(batch(newer, 1, "b")).await.expect("is the only voter");
     assert!(lost.await.is_err());
 
-    lock(&cluster.net.cut).clear();
+    cluster.net.cut.lock().clear();
     change(&new, SHARD, both.into(), [].into()).await;
     until_readable(&old).await;
     assert_eq!(payloads(&old).await, ["a", "b"]);
@@ -49,7 +49,7 @@ async fn two_voters_do_not_change_without_each_other() {
         let (cluster, owner, follower, _) = pair().await;
         let both = [id(&cluster, &owner), id(&cluster, &follower)];
         change(&owner, SHARD, both.into(), [member(3)].into()).await;
-        lock(&cluster.net.cut).insert(both[1]);
+        cluster.net.cut.lock().insert(both[1]);
         let voters = if grows { (1..=3).map(member).collect() } else { [both[0]].into() };
         assert!(owner.change_members(SHARD, voters, [].into()).await.is_err());
         assert!(owner.continue_without(SHARD, both[1]).await.is_err(), "its voters are changing");

@@ -14,7 +14,7 @@ mod suspend;
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
@@ -25,6 +25,7 @@ use openraft::{
     raft::{AppendEntriesRequest, VoteRequest},
     storage::RaftLogStorage,
 };
+use parking_lot::Mutex;
 use tokio::{
     sync::mpsc,
     time::{sleep, timeout},
@@ -36,7 +37,6 @@ use super::{
     checkpoint_receive,
     journal::LogJournal,
     lease::Lease,
-    locks::lock,
     log_store::{DamageReporter, Store},
     network::{Link, Network},
     peers::{Peers, StreamEvent},
@@ -90,7 +90,7 @@ impl Net {
 
     /// Removes and returns the frames that were sent so far.
     fn take_sent(&self) -> impl Iterator<Item = (Priority, wire::Header, Bytes)> + use<> {
-        let sent = std::mem::take(&mut *lock(&self.sent));
+        let sent = std::mem::take(&mut *self.sent.lock());
         sent.into_iter().map(|(class, frame)| {
             let (header, body) = wire::parse(frame).expect("well-formed");
             (class, header, body)
@@ -105,7 +105,7 @@ struct TestTransport {
 
 impl Transport for TestTransport {
     fn version(&self, _: Member) -> ProtocolVersion {
-        match *lock(&self.net.v1) {
+        match *self.net.v1.lock() {
             true => ProtocolVersion::V1,
             false => ProtocolVersion::CURRENT,
         }
@@ -126,20 +126,20 @@ impl Transport for TestTransport {
         class: Priority,
         frame: Bytes,
     ) -> Result<(), SendError> {
-        if class == Priority::Data && *lock(&self.net.full) {
+        if class == Priority::Data && *self.net.full.lock() {
             return Err(SendError::Full);
         }
-        let cut = lock(&self.net.cut);
+        let cut = self.net.cut.lock();
         if cut.contains(&to) || cut.contains(&self.me) {
             return Err(SendError::NotConnected);
         }
         drop(cut);
-        lock(&self.net.sent).push((class, frame.clone()));
+        self.net.sent.lock().push((class, frame.clone()));
         let (header, _) = wire::parse(frame.clone()).expect("well-formed");
-        if header.kind == Kind::Appended && *lock(&self.net.drop_append_responses) {
+        if header.kind == Kind::Appended && *self.net.drop_append_responses.lock() {
             return Ok(());
         }
-        let listener = lock(&self.net.receivers).get(&(to, channel as u8)).cloned();
+        let listener = self.net.receivers.lock().get(&(to, channel as u8)).cloned();
         let listener = listener.ok_or(SendError::NotConnected)?;
         let event = Event::Frame { from: self.me, session: 1, frame };
         tokio::spawn(async move { listener.event(event) });
@@ -147,7 +147,7 @@ impl Transport for TestTransport {
     }
 
     fn listen(&self, channel: Channel, receiver: Arc<dyn Receiver>) {
-        lock(&self.net.receivers).insert((self.me, channel as u8), receiver);
+        self.net.receivers.lock().insert((self.me, channel as u8), receiver);
     }
 
     fn reach(&self, _: &str) {}
@@ -361,22 +361,22 @@ async fn early_notice_and_wait_for_all_voters_are_separate_from_the_commit() {
     let (owner, epoch) = cluster.claim().await;
     let leader = owner.group(SHARD).leader.expect("known");
     let follower = (1..=3).map(member).find(|it| *it != leader).expect("one");
-    lock(&cluster.net.cut).insert(follower);
+    cluster.net.cut.lock().insert(follower);
     owner.append(batch(epoch, 0, "a")).await.expect("has a quorum");
     let mut on_all = owner.on_all_voters(SHARD);
     owner.append(batch(epoch, 1, "b")).await.expect("has a quorum");
     assert!(futures_util::poll!(&mut on_all).is_pending());
-    lock(&cluster.net.cut).clear();
+    cluster.net.cut.lock().clear();
     on_all.await.expect("the follower catches up");
 
-    lock(&cluster.net.cut).insert(leader);
+    cluster.net.cut.lock().insert(leader);
     let ((on_disk, early), (done, outcome)) =
         (tokio::sync::oneshot::channel(), tokio::sync::oneshot::channel());
     let on_disk = Box::new(move || on_disk.send(()).expect("awaited"));
     owner.submit_early(batch(epoch, 2, "lost"), on_disk, Box::new(|it| drop(done.send(it))));
     early.await.expect("needs no quorum");
     assert!(outcome.await.expect("reported").is_err(), "the batch did not commit");
-    lock(&cluster.net.cut).clear();
+    cluster.net.cut.lock().clear();
     cluster.end().await;
 }
 
@@ -386,7 +386,7 @@ async fn partitioned_leader_is_replaced_and_fenced() {
     let (owner, epoch) = cluster.claim().await;
     owner.append(batch(epoch, 0, "a")).await.expect("appended");
     let old = owner.group(SHARD).leader.expect("known");
-    lock(&cluster.net.cut).insert(old);
+    cluster.net.cut.lock().insert(old);
     let lost = owner.append(batch(epoch, 1, "lost")).await;
     assert!(lost.is_err(), "no quorum");
     let next = loop {
@@ -404,7 +404,7 @@ async fn partitioned_leader_is_replaced_and_fenced() {
     assert!(newer > epoch);
     next.append(batch(newer, 1, "b")).await.expect("appended");
     assert!(owner.barrier(SHARD).await.is_err(), "a leader without a quorum must not serve reads");
-    lock(&cluster.net.cut).clear();
+    cluster.net.cut.lock().clear();
     for node in &cluster.nodes {
         until_readable(node).await;
         assert_eq!(payloads(node).await, ["a", "b"]);
@@ -698,7 +698,7 @@ async fn segments_with_large_indexes_are_sealed_early_unless_a_member_needs_them
         let running: Vec<_> =
             cluster.nodes.iter().flat_map(|it| it.replica(SHARD)).map(|it| it.me()).collect();
         for node in &running {
-            let receiver = lock(&cluster.net.receivers)[&(*node, Channel::Journal as u8)].clone();
+            let receiver = cluster.net.receivers.lock()[&(*node, Channel::Journal as u8)].clone();
             for peer in running.iter().copied().filter(|peer| peer != node) {
                 receiver.event(Event::Up { peer, session: 1 });
             }
@@ -746,9 +746,9 @@ async fn leader_without_quorum_reports_no_leader() {
     let owner = cluster.owner().await;
     let leader = owner.group(SHARD).leader.expect("known");
     let others = (1..=3).map(member).filter(|other| *other != leader);
-    lock(&cluster.net.cut).extend(others);
+    cluster.net.cut.lock().extend(others);
     until(&owner, |status| status.leader.is_none()).await;
-    lock(&cluster.net.cut).clear();
+    cluster.net.cut.lock().clear();
     until(&owner, |status| status.leader.is_some()).await;
     cluster.end().await;
 }
@@ -763,9 +763,9 @@ async fn partitioned_replica_detects_its_removal() {
     change(&owner, SHARD, voters.clone(), [member(4)].into()).await;
     let other = &cluster.nodes[3];
     until(other, |status| status.role == Role::Learner).await;
-    lock(&cluster.net.cut).insert(member(4));
+    cluster.net.cut.lock().insert(member(4));
     change(&owner, SHARD, voters.clone(), BTreeSet::new()).await;
-    lock(&cluster.net.cut).clear();
+    cluster.net.cut.lock().clear();
     until(other, |status| (status.role, status.leader) == (Role::Outside, None)).await;
     // The ownership update follows the status by up to one heartbeat.
     let mut owners = other.ownerships();
@@ -786,7 +786,7 @@ async fn stale_membership_response_is_ignored() {
     owner.claim(SHARD).await.expect("claims");
     let leader = owner.group(SHARD).leader.expect("known");
     let stale = (1..=3).map(member).find(|other| *other != leader).expect("one");
-    let cut = |members: BTreeSet<Member>| *lock(&cluster.net.cut) = members;
+    let cut = |members: BTreeSet<Member>| *cluster.net.cut.lock() = members;
     cut([stale].into());
     change(&owner, SHARD, voters.clone(), [member(4)].into()).await;
     until(newcomer, |status| status.role == Role::Learner).await;

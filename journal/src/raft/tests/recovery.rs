@@ -90,7 +90,7 @@ impl Nodes {
     }
 
     async fn try_start(&mut self, n: u32) -> Result<(), JournalError> {
-        lock(&self.net.cut).remove(&member(n));
+        self.net.cut.lock().remove(&member(n));
         let mut replication = Replication::new(self.net.transport(member(n)));
         replication.recovery_wait = self.recovery_wait;
         let env = env(&self.disks[&n], n.into());
@@ -104,7 +104,7 @@ impl Nodes {
     }
 
     pub(super) fn kill(&mut self, n: u32) {
-        lock(&self.net.cut).insert(member(n));
+        self.net.cut.lock().insert(member(n));
         self.disks.insert(n, self.disks[&n].after_crash(Keep::Nothing));
         self.running.remove(&n);
     }
@@ -174,7 +174,7 @@ async fn damaged_write_survives_without_a_mark() {
     ];
     for (n, damage) in (0..).zip(damages) {
         let mut nodes = Nodes::with_write_on_two(1 + n % 2, Duration::ZERO).await;
-        *lock(&nodes.net.v1) = n >= 3;
+        *nodes.net.v1.lock() = n >= 3;
         damage(&nodes.disks[&1]);
         nodes.start(1).await;
         nodes.start(3).await;
@@ -204,11 +204,11 @@ async fn doubt_survives_kills_and_graceful_shutdowns() {
 async fn group_with_torn_tails_everywhere_recovers_unattended() {
     for v1 in [false, true] {
         let mut nodes = Nodes::with_write_on_two(1, Duration::ZERO).await;
-        *lock(&nodes.net.v1) = v1;
+        *nodes.net.v1.lock() = v1;
         flip_write(&nodes.disks[&1]);
         tear(&nodes.disks[&2]);
         tear(&nodes.disks[&3]);
-        lock(&nodes.net.sent).clear();
+        nodes.net.sent.lock().clear();
         for n in 1..=3 {
             nodes.start(n).await;
         }
@@ -332,7 +332,7 @@ async fn refusal_is_stored_after_failed_attempts() {
 #[tokio::test(start_paused = true)]
 async fn voter_that_is_present_at_a_skip_gives_up_its_uncommitted_entries() {
     let (mut nodes, epoch) = Nodes::new(3, 3).await;
-    lock(&nodes.net.cut).insert(member(3));
+    nodes.net.cut.lock().insert(member(3));
     for seq in 1..5 {
         let append = nodes.running[&3].append(batch(epoch, seq, "uncommitted"));
         timeout(Duration::from_millis(5), append).await.expect_err("there is no quorum");
@@ -375,11 +375,11 @@ async fn with_voter_cut_off_after_a_skip(has_write: bool) -> Nodes {
     }
     poll_every(1, || nodes.running[&1].replica(SHARD).is_ok_and(|it| !it.recovery.is_asking()))
         .await;
-    lock(&nodes.net.cut).insert(member(2));
+    nodes.net.cut.lock().insert(member(2));
     nodes.start(4).await;
     sleep(LONG).await;
     assert!(nodes.running[&1].group(SHARD).leader.is_some());
-    lock(&nodes.net.cut).remove(&member(2));
+    nodes.net.cut.lock().remove(&member(2));
     nodes
 }
 
@@ -471,7 +471,7 @@ async fn absent_candidate_cannot_win_with_a_lost_vote() {
         replica.vote_despite_lease(request).await.expect("responds").vote_granted
     };
     nodes.kill(5);
-    lock(&nodes.net.cut).insert(member(1));
+    nodes.net.cut.lock().insert(member(1));
     assert!(votes_for_5(&nodes.running[&1]).await);
     nodes.kill(1);
     flip(&nodes.disks[&1], last_frame(&nodes.disks[&1], frame::Kind::Vote).end - 2);

@@ -128,7 +128,7 @@ impl RaftStateMachine<Group> for SuiteMachine {
     /// Transfers the checkpoint in chunks, as the network does, and then installs it.
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, _: CheckpointData) -> io::Result<()> {
         let is_source = |log: &&GroupLog| log.state().applied.map(to_log_id) == meta.last_log_id;
-        let source = lock(&self.all.0).iter().rfind(is_source).cloned();
+        let source = self.all.0.lock().iter().rfind(is_source).cloned();
         let source = source.expect("a state machine built the checkpoint");
         let cut = checkpoint::cut(&source).expect("entries are applied");
         let mut image = source.image(cut.at, cut.epoch).await.expect("readable");
@@ -151,7 +151,7 @@ impl StoreBuilder<Group, SuiteStore, SuiteMachine, Logs> for Machines {
     async fn build(&self) -> Result<(Logs, SuiteStore, SuiteMachine), StorageError<Group>> {
         let logs = [open_log().await, open_log().await];
         let (entries, log) = (logs[0].group(SHARD), logs[1].group(SHARD));
-        lock(&self.0).push(log.clone());
+        self.0.lock().push(log.clone());
         let applier = log.take_over().await;
         let (peers, _) = Peers::new(Arc::new(NoPeers(member(1))), 0);
         let machine = Machine::new(log.clone(), applier, Arc::default(), damage_reporter(), peers);

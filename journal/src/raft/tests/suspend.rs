@@ -9,7 +9,7 @@ struct SuspendedClock(Mutex<Duration>);
 
 impl SuspendedClock {
     fn suspend(&self, time: Duration) {
-        *lock(&self.0) += time;
+        *self.0.lock() += time;
     }
 }
 
@@ -19,7 +19,7 @@ impl Clock for SuspendedClock {
     }
 
     fn suspended(&self) -> Duration {
-        *lock(&self.0)
+        *self.0.lock()
     }
 }
 
@@ -44,11 +44,11 @@ async fn suspended_leader_needs_a_quorum_to_read() {
     assert!(owner.is_confirmed(SHARD, epoch), "new acknowledgements grant a new lease");
 
     let leader = owner.group(SHARD).leader.expect("known");
-    lock(&cluster.net.cut).insert(leader);
+    cluster.net.cut.lock().insert(leader);
     sleep(Duration::from_millis(1)).await;
     owner.barrier(SHARD).await.expect("the lease is still valid");
     clock.suspend(Duration::from_secs(60));
     assert!(owner.barrier(SHARD).await.is_err(), "a read relied on the lease");
-    lock(&cluster.net.cut).clear();
+    cluster.net.cut.lock().clear();
     cluster.end().await;
 }

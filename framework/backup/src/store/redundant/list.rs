@@ -1,15 +1,12 @@
 //! Listing all locations at once.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
 use futures_util::{
     FutureExt, StreamExt, TryFutureExt, TryStreamExt,
     stream::{self, BoxStream, SelectAll},
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::timeout;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -81,7 +78,7 @@ pub(super) struct Newest(Mutex<Option<(String, usize)>>);
 
 impl Newest {
     fn lock(&self) -> MutexGuard<'_, Option<(String, usize)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn note(&self, name: &str, at: usize) {

@@ -15,14 +15,12 @@ mod tally;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex},
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
 use duractor_journal::Env;
 use futures_util::{FutureExt, stream::BoxStream};
+use parking_lot::Mutex;
 use tokio::sync::RwLock;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 

@@ -6,11 +6,11 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
-    sync::{MutexGuard, PoisonError},
     time::Duration,
 };
 
 use futures_util::{FutureExt, future::join_all};
+use parking_lot::MutexGuard;
 
 use super::{
     Mode, Redundant,
@@ -89,7 +89,7 @@ impl Redundant {
     pub(crate) const MAX_SKIP: Duration = MAX_AGE;
 
     pub(super) fn findings(&self) -> MutexGuard<'_, Findings> {
-        self.findings.lock().unwrap_or_else(PoisonError::into_inner)
+        self.findings.lock()
     }
 
     /// Notes the locations that a request found without an object.

@@ -6,12 +6,7 @@
 //! One of two mirrors can continue alone, and first says so in its mark. If both have done that,
 //! each has a history of its own, and neither is used until an operator has emptied one.
 
-use std::{
-    collections::BTreeMap,
-    future::ready,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, future::ready, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{
@@ -19,6 +14,7 @@ use futures_util::{
     future::{BoxFuture, Shared, join_all},
     stream::FuturesUnordered,
 };
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -237,13 +233,9 @@ impl Locations {
         Self { layout, names, stores, state: Mutex::default() }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns a recent roster.
     pub(super) async fn roster(&self) -> Answer<Roster> {
-        let known = self.state().roster.clone();
+        let known = self.state.lock().roster.clone();
         match known.filter(|it| it.taken.elapsed() < MAX_AGE) {
             Some(roster) => Ok(roster),
             None => self.read_marks().await,
@@ -252,18 +244,18 @@ impl Locations {
 
     /// Returns the locations that the last roster leaves out.
     pub(super) fn skipped(&self) -> Set {
-        self.state().roster.as_ref().map_or(0, Roster::unusable)
+        self.state.lock().roster.as_ref().map_or(0, Roster::unusable)
     }
 
     /// Returns whether a location has been without its mark since its last return was taken.
     pub(super) fn have_lapsed(&self) -> bool {
-        self.state().lapsed != 0
+        self.state.lock().lapsed != 0
     }
 
     /// Takes a new roster. Fails if too few locations can be used to tell what the archive has.
     pub(super) async fn read_marks(&self) -> Answer<Roster> {
         let roster = self.seat_all().await;
-        self.state().lapsed |= set_of(&roster.seats, |seat| !seat.is_marked());
+        self.state.lock().lapsed |= set_of(&roster.seats, |seat| !seat.is_marked());
         let usable: Vec<_> = roster.seats.iter().map(Seat::check).collect();
         // The locations that cannot be read may have all that is left of an archive.
         let needed = if roster.archive.is_some() { self.layout.overlap() } else { usable.len() };
@@ -322,16 +314,16 @@ impl Locations {
             let read = probe(self.stores[index].clone(), self.layout, index).boxed();
             within(PROBE_LIFETIME, read).boxed().shared()
         };
-        let read = self.state().probes.entry(index).or_insert_with(start).clone();
+        let read = self.state.lock().probes.entry(index).or_insert_with(start).clone();
         Box::pin(async move {
             let seat = timeout(MARK_TIMEOUT, read).await.map_err(|_| silent())?;
-            self.state().probes.remove(&index);
+            self.state.lock().probes.remove(&index);
             seat
         })
     }
 
     fn remember(&self, roster: &Roster) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.lapsed |= set_of(&roster.seats, |seat| !seat.is_marked());
         let away = set_of(&roster.seats, |seat| matches!(seat, Seat::Down(_) | Seat::Unmarked));
         state.ahead = state.ahead & away | set_of(&roster.seats, Seat::is_ahead);
@@ -340,7 +332,7 @@ impl Locations {
 
     /// Records in a mirror that it continues alone, unless it is known to be behind the other.
     pub(super) async fn mark_ahead(&self, roster: &Roster, index: usize) -> Answer<()> {
-        if self.state().ahead & !(1 << index) != 0 {
+        if self.state.lock().ahead & !(1 << index) != 0 {
             let usable: Vec<_> = roster.seats.iter().map(Seat::check).collect();
             return Err(self.explain("only the lost mirror has the newest backups", &usable));
         }
@@ -351,7 +343,7 @@ impl Locations {
     /// Records that both mirrors have everything again, unless one may have missed a request.
     pub(super) async fn mark_level(&self, mut roster: Roster) -> Answer<()> {
         for index in 0..self.stores.len() {
-            if self.state().lapsed == 0 {
+            if self.state.lock().lapsed == 0 {
                 self.set_ahead(&mut roster, index, false).await?;
             }
         }
@@ -364,7 +356,7 @@ impl Locations {
             let body = [index as u8, 1][..1 + usize::from(wanted)].to_vec();
             let mark = Fragment::whole(self.layout, 0, *id, body.into()).encode(names::LAYOUT);
             let written = within(MARK_TIMEOUT, self.stores[index].put(names::LAYOUT, mark)).await;
-            written.inspect_err(|_| self.state().roster = None)?;
+            written.inspect_err(|_| self.state.lock().roster = None)?;
             self.remember(roster);
         }
         Ok(())
@@ -372,7 +364,7 @@ impl Locations {
 
     /// Returns whether a location has become usable since the last call.
     pub(super) fn take_returns(&self, roster: &Roster) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let returned = state.lapsed & set_of(&roster.seats, Seat::is_marked);
         state.lapsed &= !returned;
         returned != 0
@@ -429,7 +421,7 @@ impl Locations {
     ) -> Vec<Answer<T>> {
         let answers = gather(requests, is_enough).await;
         let late = set_of(&answers, |answer| answer.as_ref().err() == Some(&silent()));
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.lapsed |= late;
         for (index, seat) in state.roster.iter_mut().flat_map(|it| &mut it.seats).enumerate() {
             if late >> index & 1 == 1 {
@@ -441,7 +433,7 @@ impl Locations {
 
     /// Returns an error that names the locations that failed. The next request tries them again.
     pub(super) fn explain<T>(&self, what: &str, answers: &[Answer<T>]) -> StoreError {
-        self.state().roster = None;
+        self.state.lock().roster = None;
         self.describe(what, answers)
     }
 

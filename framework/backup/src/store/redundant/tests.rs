@@ -42,7 +42,7 @@ impl Remote {
         &self,
         request: impl FnOnce() -> StoreFuture<'a, T> + Send + 'a,
     ) -> StoreFuture<'a, T> {
-        let link = *self.link.lock().unwrap();
+        let link = *self.link.lock();
         let [delay_ms, luck] = [20, 100].map(|end| self.env.entropy.next_u64() % end);
         let fails = luck < self.failures;
         Box::pin(async move {
@@ -117,7 +117,7 @@ impl Archive {
     /// Sets the state of some links, and restores all others.
     fn cut(&self, which: &[usize], state: Link) {
         for (n, link) in self.links.iter().enumerate() {
-            *link.lock().unwrap() = if which.contains(&n) { state } else { Link::Up };
+            *link.lock() = if which.contains(&n) { state } else { Link::Up };
         }
     }
 
@@ -204,7 +204,7 @@ async fn any_two_of_six_can_be_down_emptied_or_corrupted() {
         for (index, fault) in pair.into_iter().zip(faults) {
             let mut objects = archive.stores[index].objects();
             match fault {
-                0 => *archive.links[index].lock().unwrap() = Link::Down,
+                0 => *archive.links[index].lock() = Link::Down,
                 1 => objects.clear(),
                 _ => objects.values_mut().for_each(|it| *it = it.slice(1..)),
             }

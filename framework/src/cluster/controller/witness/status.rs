@@ -6,7 +6,7 @@ use duractor_journal::Member;
 use tokio::time::Instant;
 
 use super::{Situation, Task};
-use crate::{cluster::model::witness::WitnessStatus, support::locks::lock};
+use crate::cluster::model::witness::WitnessStatus;
 
 /// How long two nodes may take to seat each other before that is reported.
 const SEATING_GRACE: Duration = Duration::from_secs(10);
@@ -38,7 +38,7 @@ impl Task {
         let taking_over = matches!(situation, Situation::Lost(_, shards) if !shards.is_empty())
             && self.may_claim()
             && (self.can_take_over() || self.grant_at.is_some() || self.is_alone());
-        *lock(&shared.witness.status) = Some(WitnessStatus {
+        *shared.witness.status.lock() = Some(WitnessStatus {
             single_copy: false,
             reachable: self.is_reachable,
             protected,

@@ -7,9 +7,8 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::{RETRY_INTERVAL, Situation, Task};
-use crate::{
-    cluster::{data_dir::claim::Claim, model::witness::Excluded, planner::redundancy::can_write},
-    support::locks::lock,
+use crate::cluster::{
+    data_dir::claim::Claim, model::witness::Excluded, planner::redundancy::can_write,
 };
 
 impl Task {
@@ -41,8 +40,8 @@ impl Task {
     /// A peer also reports that it is stopping while it starts, so only its resignation is proof. An
     /// earlier release sends none, and no notice would outlast its seat.
     fn is_peer_stopping(&self, peer: Member) -> bool {
-        let resigned = *lock(&self.shared.witness.resigned);
-        let asked = lock(&self.shared.witness.asked).map(|(seat, ..)| seat);
+        let resigned = *self.shared.witness.resigned.lock();
+        let asked = self.shared.witness.asked.lock().map(|(seat, ..)| seat);
         resigned.is_some_and(|it| it.member == peer && asked == Some(it))
             || (self.is_peer_older && self.shared.is_stopping(peer))
     }
@@ -91,7 +90,7 @@ impl Task {
     }
 
     fn new_claim(&self, peer: Member) -> Claim {
-        let counters = lock(&self.shared.copy_check.counters).as_ref().map(|it| it.of(peer));
+        let counters = self.shared.copy_check.counters.lock().as_ref().map(|it| it.of(peer));
         let excluded = counters.map(|it| Excluded { member: peer, heard: it.heard });
         Claim::new(&self.shared.identity(), self.shared.env.entropy.next_u64(), excluded)
     }

@@ -5,18 +5,16 @@
 use std::{
     any::Any,
     collections::BTreeMap,
-    sync::{Arc, Mutex, atomic::Ordering::Relaxed},
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
 use duractor_journal::{EntityId, env::Clock};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{CacheOptions, CacheStats};
-use crate::{
-    services::store::totals::Stores,
-    support::{lease_clock, locks::lock},
-};
+use crate::{services::store::totals::Stores, support::lease_clock};
 
 /// A key's value with its version, or `None` if it has no value.
 pub(crate) type Cached = Option<Arc<dyn Any + Send + Sync>>;
@@ -86,7 +84,7 @@ impl Table {
     }
 
     pub(crate) fn stats(&self) -> CacheStats {
-        lock(&self.inner).stats
+        self.inner.lock().stats
     }
 
     /// Returns how many more keys are worth preloading.
@@ -99,7 +97,7 @@ impl Table {
     /// result of a stale read is served only to stale reads.
     pub(crate) fn get(self: &Arc<Self>, entity: &EntityId, is_stale: bool) -> Result<Cached, Fill> {
         let hash = entity.hash64();
-        let mut guard = lock(&self.inner);
+        let mut guard = self.inner.lock();
         let inner = &mut *guard;
         let now = self.now();
         inner.number += 1;
@@ -129,7 +127,7 @@ impl Table {
 
     /// Discards everything about a key that is older than this revision, including reads in flight.
     pub(super) fn invalidate(&self, hash: u64, revision: u64) {
-        let mut inner = lock(&self.inner);
+        let mut inner = self.inner.lock();
         for (_, needed) in inner.fills.range_mut((hash, 0)..=(hash, u64::MAX)) {
             *needed = revision.max(*needed);
         }
@@ -145,12 +143,12 @@ impl Table {
     }
 
     pub(super) fn confirm(&self, at: Duration) {
-        lock(&self.inner).confirmed = at;
+        self.inner.lock().confirmed = at;
     }
 
     /// Discards all entries and reads in flight.
     pub(super) fn clear(&self) {
-        let mut inner = lock(&self.inner);
+        let mut inner = self.inner.lock();
         inner.fills.clear();
         while let Some((&hash, _)) = inner.entries.first_key_value() {
             self.remove(&mut inner, hash);
@@ -165,7 +163,7 @@ impl Table {
 
     /// Frees the memory of the entries that have not been used within the TTL.
     pub(super) fn remove_expired(&self) {
-        let mut inner = lock(&self.inner);
+        let mut inner = self.inner.lock();
         let now = self.now();
         while let Some(hash) = self.expired(&inner, now) {
             self.remove(&mut inner, hash);
@@ -198,7 +196,7 @@ impl Fill {
         let bytes = bytes + self.entity.key().len() as u64;
         let max_entries = table.options.max_entries as u64;
         let max_bytes = table.options.max_bytes as u64;
-        let mut inner = lock(&table.inner);
+        let mut inner = table.inner.lock();
         let is_current = inner.fills.get(&(hash, self.number)).is_some_and(|it| *it <= revision)
             && inner.entries.get(&hash).is_none_or(|entry| entry.read_at <= self.read_at);
         if !is_current || bytes > max_bytes || max_entries == 0 {
@@ -227,7 +225,7 @@ impl Fill {
 
 impl Drop for Fill {
     fn drop(&mut self) {
-        lock(&self.table.inner).fills.remove(&(self.entity.hash64(), self.number));
+        self.table.inner.lock().fills.remove(&(self.entity.hash64(), self.number));
     }
 }
 
@@ -277,7 +275,7 @@ mod tests {
         assert!(table.get(&key, false).is_ok(), "the entry already has that change");
         table.invalidate(key.hash64(), 7);
         assert!(table.get(&key, false).is_err());
-        assert!(lock(&table.inner).fills.is_empty());
+        assert!(table.inner.lock().fills.is_empty());
     }
 
     #[tokio::test(start_paused = true)]

@@ -9,10 +9,7 @@ use super::{
     super::{Outgoing, OwnedCommand, Router, sequencer::is_moving},
     Attempt, Response, TellQueue,
 };
-use crate::{
-    entity::error::AskError,
-    support::{locks::lock, task::until},
-};
+use crate::{entity::error::AskError, support::task::until};
 
 impl Router {
     /// Returns the means to send an ask after this node's unfinished tells to its entity, if there
@@ -22,7 +19,7 @@ impl Router {
             return None;
         }
         let queue = self.tells.by_entity.get(outgoing.entity)?.upgrade()?;
-        let (told, command) = (lock(&queue.state).told, OwnedCommand::from(outgoing));
+        let (told, command) = (queue.state.lock().told, OwnedCommand::from(outgoing));
         let first = match queue.follow(told, &command, until) {
             Some(None) => return None,
             first => first.flatten(),
@@ -35,7 +32,7 @@ impl TellQueue {
     /// Starts an attempt behind the first `told` tells. Returns `None` while one of them is unsent,
     /// and `Some(None)` if all have finished.
     fn follow(&self, told: u64, command: &OwnedCommand, until: Instant) -> Option<Option<Attempt>> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         if state.unsent.range(..told).next().is_some() {
             return None;
         }
@@ -76,8 +73,8 @@ impl Behind {
                 return Some(Err(AskError::Timeout { entity: queue.entity.clone() }));
             };
             match &response {
-                Ok(_) => queue.served(&mut lock(&queue.state)),
-                Err(error) if is_moving(error) => queue.refused(&mut lock(&queue.state), error),
+                Ok(_) => queue.served(&mut queue.state.lock()),
+                Err(error) if is_moving(error) => queue.refused(&mut queue.state.lock(), error),
                 Err(_) => {}
             }
             Some(response)

@@ -12,7 +12,7 @@ use std::{
     collections::BTreeMap,
     mem,
     sync::{
-        Arc, Mutex, Weak,
+        Arc, Weak,
         atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
@@ -22,6 +22,7 @@ use bytes::Bytes;
 use dashmap::DashMap;
 use duractor_journal::{CommitStatus, EntityId, Member, ShardId, transport::ProtocolVersion};
 use futures_util::{FutureExt, future::BoxFuture};
+use parking_lot::Mutex;
 use tokio::{
     sync::Notify,
     task::unconstrained,
@@ -37,10 +38,7 @@ use super::{
 };
 use crate::{
     entity::{envelope::RemoteReply, error::AskError},
-    support::{
-        locks::lock,
-        task::{AbortOnDrop, Backoff, deadline},
-    },
+    support::task::{AbortOnDrop, Backoff, deadline},
 };
 
 /// The time without a refusal after which the next one starts a new [`Recovery`].
@@ -168,7 +166,7 @@ impl Router {
         let tell =
             Tell { _counted: self.count()?, command: outgoing.into(), precondition, index: 0 };
         let queue = self.queue(outgoing.entity);
-        let state = &mut *lock(&queue.state);
+        let state = &mut *queue.state.lock();
         let waiting = state.unsent.len() + state.sent.len();
         if waiting >= limit.min(MAX_WAITING / 2) {
             return Err(AskError::Busy { entity: queue.entity.clone(), waiting });
@@ -330,7 +328,7 @@ impl TellQueue {
         let queue = self.clone();
         let wait = async move {
             let response = attempt.await;
-            let state = &mut *lock(&queue.state);
+            let state = &mut *queue.state.lock();
             if state.sent.remove(&number).is_some() {
                 queue.settle(state, number, tell, response);
             }
@@ -403,7 +401,7 @@ impl TellQueue {
     /// Sends the unsent tells if that is possible now. Returns the delay before the next call,
     /// unless none is left.
     fn resume(self: &Arc<Self>) -> Option<Duration> {
-        let state = &mut *lock(&self.state);
+        let state = &mut *self.state.lock();
         let now = Instant::now();
         state.recovery.last = now;
         let Recovery { served, begun, .. } = state.recovery;

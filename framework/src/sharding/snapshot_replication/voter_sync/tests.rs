@@ -1,7 +1,4 @@
-use std::sync::{
-    Mutex,
-    atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
-};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
 use bytes::Bytes;
 use duractor_journal::{
@@ -12,6 +9,7 @@ use duractor_snapshot::{
     Criteria, MemorySnapshots, Retention, Saved, Snapshot, SnapshotError, SnapshotStore,
 };
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use super::*;
@@ -161,7 +159,7 @@ impl Nodes {
         let (voters, changing) = (self.voters.clone(), self.changing.clone());
         SnapshotReplicator::start(
             transport,
-            Arc::new(move |_| (voters.lock().unwrap().clone(), changing.load(Relaxed))),
+            Arc::new(move |_| (voters.lock().clone(), changing.load(Relaxed))),
             self.journal.clone(),
             self.snapshots[n as usize - 1].clone(),
             &Env::production(),
@@ -235,9 +233,9 @@ async fn member_without_snapshots_cannot_become_voter() {
 async fn removed_member_repeats_backfill() {
     let nodes = nodes_of(1, LONG).await;
     nodes.prepare().await.map(drop).unwrap_err();
-    nodes.voters.lock().unwrap().clear();
+    nodes.voters.lock().clear();
     sleep(LONG).await;
-    *nodes.voters.lock().unwrap() = members(&[1]);
+    *nodes.voters.lock() = members(&[1]);
     for _ in 0..10 {
         if nodes.prepare().await.is_ok() {
             assert_eq!(nodes.has(2).await, Some(5));
@@ -259,7 +257,7 @@ async fn deletion_waits_for_proposed_voter() {
     assert_eq!(nodes.share(8).await, None);
     drop(coming);
     assert_eq!(nodes.share(8).await, Some(Seq(8)), "the proposal was dropped");
-    *nodes.voters.lock().unwrap() = members(&[1, 2]);
+    *nodes.voters.lock() = members(&[1, 2]);
     assert_eq!(nodes.share(8).await, None, "the second node votes, so both are needed");
 }
 
@@ -268,7 +266,7 @@ async fn deletion_waits_for_proposed_voter() {
 #[tokio::test(start_paused = true)]
 async fn all_voters_need_snapshot_during_membership_change() {
     let nodes = nodes().await;
-    *nodes.voters.lock().unwrap() = members(&[1, 2, 3]);
+    *nodes.voters.lock() = members(&[1, 2, 3]);
     assert_eq!(nodes.share(6).await, Some(Seq(6)), "two of three voters have the snapshot");
     nodes.changing.store(true, Relaxed);
     assert_eq!(nodes.share(7).await, None, "the third voter is unreachable");

@@ -14,16 +14,17 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, OnceLock, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{
-    link::{Link, lock, unavailable},
+    link::{Link, unavailable},
     record::{FILE, Record, parse_claim},
 };
 use crate::{
@@ -151,7 +152,7 @@ impl Claims {
     }
 
     pub(crate) fn lease(self: &Arc<Self>, salt: u64) -> Arc<Lease> {
-        let mut leases = lock(&self.leases);
+        let mut leases = self.leases.lock();
         leases.get(&salt).and_then(Weak::upgrade).unwrap_or_else(|| {
             let lease = Arc::new(Lease { claims: self.clone(), salt, is_retired: false.into() });
             leases.insert(salt, Arc::downgrade(&lease));
@@ -161,7 +162,7 @@ impl Claims {
 
     /// Returns the salts of the files that are in use. Those that only readers use are optional.
     fn needed(&self, with_readers: bool) -> BTreeSet<u64> {
-        let leases = Vec::from_iter(lock(&self.leases).values().filter_map(Weak::upgrade));
+        let leases = Vec::from_iter(self.leases.lock().values().filter_map(Weak::upgrade));
         let needed = leases.iter().filter(|it| with_readers || !it.is_retired.load(SeqCst));
         needed.map(|lease| lease.salt).collect()
     }
@@ -170,7 +171,7 @@ impl Claims {
     /// process can return with its claim, while an operator copies the location that it used.
     pub(crate) fn take_released(&self) -> bool {
         let has_expired = self.release_kept(self.keep_ms);
-        let mut leases = lock(&self.leases);
+        let mut leases = self.leases.lock();
         let before = leases.len();
         leases.retain(|_, lease| lease.strong_count() > 0);
         self.had_earlier.swap(false, SeqCst) || has_expired || leases.len() < before
@@ -182,7 +183,7 @@ impl Claims {
             return Ok(());
         }
         let now = self.env.clock.now().0;
-        let mut record = lock(&self.record);
+        let mut record = self.record.lock();
         record.kept.retain(|(salt, _)| !salts.contains(salt));
         record.kept.extend(salts.iter().map(|salt| (*salt, now)));
         let excess = record.kept.len().saturating_sub(MAX_KEPT);
@@ -192,12 +193,12 @@ impl Claims {
 
     /// Lets the next sweep remove the objects of all files that are kept.
     pub(crate) fn expire_kept(&self) {
-        lock(&self.record).kept.iter_mut().for_each(|(_, replaced)| *replaced = 0);
+        self.record.lock().kept.iter_mut().for_each(|(_, replaced)| *replaced = 0);
     }
 
     /// Stops keeping any file, also after a restart, when another location may have its objects.
     pub(crate) fn forget_kept(&self) -> Result<(), JournalError> {
-        let mut record = lock(&self.record);
+        let mut record = self.record.lock();
         record.kept.clear();
         self.save(&mut record)
     }
@@ -205,7 +206,7 @@ impl Claims {
     /// Stops keeping the files that were replaced this long ago. Returns whether there were any.
     fn release_kept(&self, age_ms: u64) -> bool {
         let horizon = self.env.clock.now().0.saturating_sub(age_ms);
-        let mut record = lock(&self.record);
+        let mut record = self.record.lock();
         let before = record.kept.len();
         record.kept.retain(|(_, replaced)| age_ms > 0 && *replaced > horizon);
         record.kept.len() < before
@@ -231,7 +232,7 @@ impl Claims {
     }
 
     fn current(&self) -> Option<Current> {
-        *lock(&self.current)
+        *self.current.lock()
     }
 
     /// Returns why one of the record's claims must be left alone, if it must.
@@ -246,7 +247,7 @@ impl Claims {
 
     /// Returns whether files can be written to the store and read from it, as far as is known.
     pub(crate) fn is_ready(&self) -> bool {
-        self.link.usable().is_ok() && lock(&self.current).is_some()
+        self.link.usable().is_ok() && self.current.lock().is_some()
     }
 
     /// Returns whether the log has just been opened, and the store has not answered yet.
@@ -286,7 +287,7 @@ impl Claims {
         let (newest, salts) = self.next_claim()?;
         let written = store.put_unverified(self.name(newest), salts.into())();
         written.map_err(|error| self.link.fail_writes(error))?;
-        if let Some(current) = lock(&self.current).as_mut().filter(|it| it.newest < newest) {
+        if let Some(current) = self.current.lock().as_mut().filter(|it| it.newest < newest) {
             *current = Current { stored: stored.max(current.stored), newest, published: now };
         }
         Ok(())
@@ -301,7 +302,7 @@ impl Claims {
     /// Records a new claim, and returns its number and its contents.
     fn next_claim(&self) -> Result<(u64, Vec<u8>), JournalError> {
         let process = self.process();
-        let mut record = lock(&self.record);
+        let mut record = self.record.lock();
         let number = record.claims.pop_if(|it| it.0 == process).map_or(1, |it| it.1 + 1);
         record.claims.push((process, number));
         let excess = record.claims.len().saturating_sub(MAX_PROCESSES);
@@ -320,7 +321,7 @@ impl Claims {
         written.map_err(|error| self.link.fail_writes(error))?;
         self.link.recover_writes();
         let published = Current { stored: number, newest: number, published: Instant::now() };
-        let replaced = match &mut *lock(&self.current) {
+        let replaced = match &mut *self.current.lock() {
             Some(newer) if newer.stored > number => Some(published),
             current => current.replace(published),
         };
@@ -331,7 +332,7 @@ impl Claims {
 
     /// Postpones the next sweep until the requests of an upload that was given up have ended.
     pub(super) fn abandon_upload(&self) {
-        *lock(&self.settled) = Instant::now() + LATE_WRITES;
+        *self.settled.lock() = Instant::now() + LATE_WRITES;
     }
 
     /// Removes this directory's earlier claims, and returns those of others.
@@ -339,7 +340,7 @@ impl Claims {
         let store = self.link.usable()?;
         let mut claims = store.list(self.link.dir("claims"), true)().map_err(unavailable)?;
         let (old, others): (Vec<_>, Vec<_>) = {
-            let record = lock(&self.record);
+            let record = self.record.lock();
             // A claim with a higher number may be about to become the current one.
             let current = self.current().map_or(0, |it| it.stored);
             let is_in_use = |(process, number)| process == self.process() && number >= current;
@@ -348,12 +349,12 @@ impl Claims {
         };
         let is_earlier = |name: &String| parse_claim(name).is_some_and(|it| it.0 != self.process());
         self.had_earlier.fetch_or(old.iter().any(is_earlier), SeqCst);
-        let has_run_before = lock(&self.record).claims.iter().any(|it| it.0 != self.process());
+        let has_run_before = self.record.lock().claims.iter().any(|it| it.0 != self.process());
         store.delete(old)().map_err(unavailable)?;
         // A process that runs publishes its claim again if that has been removed.
         let processes = others.iter().filter_map(|name| Some(parse_claim(name)?.0)).collect();
-        let mut known = lock(&self.others);
-        let mut sweeps_from = lock(&self.sweeps_from);
+        let mut known = self.others.lock();
+        let mut sweeps_from = self.sweeps_from.lock();
         if sweeps_from.is_none() || !known.is_subset(&processes) {
             // The earlier process still runs if this directory is a clone that passes as its original.
             let may_run = sweeps_from.is_none() && has_run_before;
@@ -366,7 +367,7 @@ impl Claims {
 
     /// Returns when a sweep can remove objects, or `None` if the claims have not been listed yet.
     pub(crate) fn sweeps_from(&self) -> Option<Instant> {
-        lock(&self.sweeps_from).map(|from| from.max(*lock(&self.settled)))
+        self.sweeps_from.lock().map(|from| from.max(*self.settled.lock()))
     }
 
     /// Removes the objects that no claim lists.
@@ -382,7 +383,7 @@ impl Claims {
         // A file is claimed before it has objects, so the claims must be read after this.
         let objects = store.list(self.link.dir("files"), true)().map_err(unavailable)?;
         let mut needed = self.needed(with_readers);
-        needed.extend(lock(&self.record).kept.iter().map(|it| it.0));
+        needed.extend(self.record.lock().kept.iter().map(|it| it.0));
         check_removals()?;
         let others = self.remove_old_claims()?;
         if self.sweeps_from() > Some(began) {
@@ -411,7 +412,7 @@ impl Claims {
             }
         }
         store.delete(unused)().map_err(unavailable)?;
-        let record = lock(&self.record);
+        let record = self.record.lock();
         let expires = |it: &String| record.has(it) && self.doubt(it) == Some(Origin::Unsure);
         Ok(match held {
             0 => Swept::All,

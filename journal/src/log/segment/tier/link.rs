@@ -3,12 +3,13 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
 };
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::{
     error::JournalError,
@@ -17,10 +18,6 @@ use crate::{
 
 /// The file's salt, the stream and the number of an object.
 pub(crate) type Key = (u64, u64, u64);
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 pub(crate) fn unavailable(reason: impl ToString) -> JournalError {
     JournalError::Tier { reason: reason.to_string() }
@@ -94,23 +91,23 @@ impl Link {
     /// Returns the store, unless reads are known to fail.
     pub(crate) fn readable(&self) -> Result<&dyn TierStore, JournalError> {
         let store = self.attached()?;
-        lock(&self.failure).clone().map_or(Ok(store), Err)
+        self.failure.lock().clone().map_or(Ok(store), Err)
     }
 
     /// Returns the store, unless reads or writes are known to fail.
     pub(crate) fn usable(&self) -> Result<&dyn TierStore, JournalError> {
         let store = self.readable()?;
-        lock(&self.write_failure).clone().map_or(Ok(store), Err)
+        self.write_failure.lock().clone().map_or(Ok(store), Err)
     }
 
     /// Returns whether any request has failed since the last successful probe.
     pub(super) fn has_failed(&self) -> bool {
-        lock(&self.failure).is_some() || lock(&self.write_failure).is_some()
+        self.failure.lock().is_some() || self.write_failure.lock().is_some()
     }
 
     pub(super) fn fail(&self, reason: impl ToString) -> JournalError {
         let error = unavailable(reason);
-        if lock(&self.failure).replace(error.clone()).is_none() {
+        if self.failure.lock().replace(error.clone()).is_none() {
             tracing::warn!(%error, "tiered events cannot be read until the store works again");
         }
         error
@@ -118,26 +115,26 @@ impl Link {
 
     pub(super) fn fail_writes(&self, reason: impl ToString) -> JournalError {
         let error = unavailable(reason);
-        if lock(&self.write_failure).replace(error.clone()).is_none() {
+        if self.write_failure.lock().replace(error.clone()).is_none() {
             tracing::warn!(%error, "events stay on this node's disk until the store works again");
         }
         error
     }
 
     pub(super) fn recover_reads(&self) {
-        if lock(&self.failure).take().is_some() {
+        if self.failure.lock().take().is_some() {
             tracing::info!("the store of tiered history can be read again");
         }
     }
 
     pub(super) fn recover_writes(&self) {
-        if lock(&self.write_failure).take().is_some() {
+        if self.write_failure.lock().take().is_some() {
             tracing::info!("the store of tiered history can be written again");
         }
     }
 
     pub(super) fn cached(&self, key: Key) -> Option<Bytes> {
-        let Cache { objects, by_use, uses, .. } = &mut *lock(&self.cache);
+        let Cache { objects, by_use, uses, .. } = &mut *self.cache.lock();
         let (used, object) = objects.get_mut(&key)?;
         *uses += 1;
         by_use.remove(&std::mem::replace(used, *uses));
@@ -146,7 +143,7 @@ impl Link {
     }
 
     pub(super) fn remember(&self, key: Key, object: Bytes) {
-        let Cache { objects, by_use, uses, bytes } = &mut *lock(&self.cache);
+        let Cache { objects, by_use, uses, bytes } = &mut *self.cache.lock();
         if objects.contains_key(&key) {
             return;
         }
@@ -167,7 +164,7 @@ impl Link {
         let reason = match store.get(self.name(key))() {
             Ok(Some(object)) => {
                 self.downloaded.fetch_add(object.len() as u64, Relaxed);
-                lock(&self.lost).take_if(|it| it.0 == key);
+                self.lost.lock().take_if(|it| it.0 == key);
                 return Ok(Ok(object));
             }
             Ok(None) => {
@@ -177,13 +174,13 @@ impl Link {
             Err(TierError::Damaged(reason)) => reason,
             Err(error) => return Err(self.fail(error)),
         };
-        *lock(&self.lost) = Some((key, reason.clone()));
+        *self.lost.lock() = Some((key, reason.clone()));
         Ok(Err(reason))
     }
 
     /// Returns the salt of a file with a lost object, and the reason.
     pub(super) fn lost(&self) -> Option<(u64, String)> {
-        lock(&self.lost).clone().map(|((salt, ..), reason)| (salt, reason))
+        self.lost.lock().clone().map(|((salt, ..), reason)| (salt, reason))
     }
 
     /// Fails if the store has nothing of this log. That suggests a wrong URL or a share that is not

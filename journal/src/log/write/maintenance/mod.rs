@@ -10,10 +10,11 @@ mod rewrite;
 mod tier;
 
 use std::{
-    sync::{Arc, Mutex, PoisonError, atomic::Ordering},
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tokio::{sync::mpsc, time::Instant};
 
 use super::{
@@ -280,7 +281,7 @@ impl Maintenance {
     /// Like `request_release`, at most once per second, for use during a rewrite, which may take
     /// hours.
     fn request_release_periodically(&self) {
-        let mut last_requested = self.last_requested.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_requested = self.last_requested.lock();
         if last_requested.is_none_or(|at| at.elapsed() >= RETRY_DELAY) {
             self.request_release(self.shared.config.unsealed_segments);
             // Call this even if nothing is blocking, because that is how resolved obstacles are
@@ -296,7 +297,7 @@ impl Maintenance {
         let set = self.shared.files.now();
         let newest = newest_excess_segment(&set, self.allowed_unsealed());
         let obstacles = newest.map(|live| self.shared.obstacles(live)).unwrap_or_default();
-        let mut stuck = self.stuck.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stuck = self.stuck.lock();
         for shard in stuck.find_stalled(&self.shared, &obstacles) {
             let Some(queue) = self.queue.upgrade() else { return };
             let shared = self.shared.clone();
@@ -310,7 +311,7 @@ impl Maintenance {
     }
 
     fn prepare(&self) -> Result<(), JournalError> {
-        let mut preallocated = self.preallocated.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut preallocated = self.preallocated.lock();
         preallocated.prepare(&self.shared)
     }
 
@@ -321,7 +322,7 @@ impl Maintenance {
     fn is_stopped(&self) -> bool {
         let stopped = self.shared.is_stopped();
         if !stopped && self.shared.space.spare.load(Ordering::Acquire) == 0 {
-            let mut preallocated = self.preallocated.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut preallocated = self.preallocated.lock();
             // Any error is stored there, and reported when the segment is needed.
             let _ = preallocated.prepare_for(&self.shared, 0);
         }

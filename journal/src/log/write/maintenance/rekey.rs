@@ -3,11 +3,7 @@
 //! A *stale* file is one that is not encrypted under that key. A stale segment is ended and sealed,
 //! and a stale sealed file is rewritten.
 
-use std::{
-    future::pending,
-    sync::{Arc, PoisonError},
-    time::Duration,
-};
+use std::{future::pending, sync::Arc, time::Duration};
 
 use tokio::sync::oneshot;
 
@@ -48,7 +44,7 @@ impl Maintenance {
     async fn rekey_step(&self, current: KeyId) -> Result<Option<Duration>, JournalError> {
         let current = Some(current);
         {
-            let mut preallocated = self.preallocated.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut preallocated = self.preallocated.lock();
             preallocated.rekey(&self.shared, current)?;
         }
         let stale_segment = {

@@ -1,10 +1,7 @@
 //! The writer's part of installing a checkpoint, since the writer decides where the log continues.
 //! Also rewrites entries whose segments are about to be removed.
 
-use std::{
-    io,
-    sync::{Arc, PoisonError},
-};
+use std::{io, sync::Arc};
 
 use super::Writer;
 use crate::{
@@ -108,7 +105,7 @@ impl Writer {
         free_space: u64,
     ) -> Result<(), JournalError> {
         let (shared, preallocated) = (self.shared.clone(), self.preallocated.clone());
-        let mut preallocated = preallocated.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut preallocated = preallocated.lock();
         preallocated.prepare_for(&shared, free_space)?;
         let numbered = staged.number(preallocated.next_id());
         numbered.map_err(|e| {

@@ -13,11 +13,12 @@ mod install;
 use std::{
     collections::VecDeque,
     io,
-    sync::{Arc, Mutex, PoisonError, atomic::Ordering},
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::{
     sync::mpsc::UnboundedReceiver,
     time::{Instant, timeout_at},
@@ -401,8 +402,8 @@ impl Writer {
         self.roll(bytes as u64)
     }
 
-    fn preallocated(&self) -> std::sync::MutexGuard<'_, PreallocatedSegments> {
-        self.preallocated.lock().unwrap_or_else(PoisonError::into_inner)
+    fn preallocated(&self) -> parking_lot::MutexGuard<'_, PreallocatedSegments> {
+        self.preallocated.lock()
     }
 
     /// Stages the carried-over state in this segment. Returns `false` if it does not fit.
