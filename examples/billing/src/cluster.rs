@@ -4,7 +4,6 @@ use std::{
     collections::BTreeMap,
     env, fs,
     io::{self, Write},
-    net::TcpListener,
     path::PathBuf,
     process::{self, Child, Command, Stdio},
     time::Duration,
@@ -15,6 +14,7 @@ use duractor::{
     Client, Env, Node,
     activity::{ActivityError, ActivitySettings, Attempt, with_state},
     config::Loader,
+    link::dev::free_addresses,
 };
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
@@ -35,7 +35,7 @@ fn settings(seeds: &str) -> Loader {
         .set("net.insecure", "true")
 }
 
-/// Returns the cluster's temporary directory, which is named after its ports.
+/// Returns the cluster's temporary directory, which is named after its addresses.
 fn directory(seeds: &str) -> PathBuf {
     env::temp_dir().join(format!("billing-{}", seeds.replace(|c: char| !c.is_ascii_digit(), "")))
 }
@@ -103,11 +103,9 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Chooses three free ports, and creates the directory.
+    /// Chooses three free addresses, and creates the directory.
     pub(crate) fn new() -> Result<Self> {
-        let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0"));
-        let addresses = listeners.map(|listener| Ok(listener?.local_addr()?.to_string()));
-        let seeds = addresses.into_iter().collect::<Result<Vec<_>>>()?.join(",");
+        let seeds = Vec::from_iter(free_addresses(3)?.iter().map(ToString::to_string)).join(",");
         fs::create_dir(directory(&seeds))?;
         Ok(Self { seeds, nodes: BTreeMap::new() })
     }
