@@ -77,7 +77,7 @@ fn cores(whole: usize, file: impl Fn(&str) -> String) -> f64 {
 
 fn traffic() -> Option<(u64, u64)> {
     let networks = Networks::new_with_refreshed_list().ok()?;
-    let outer = networks.iter().filter(|(name, _)| !matches!(name.as_str(), "lo" | "lo0"));
+    let outer = networks.iter().filter(|(name, _)| *name != "lo" && *name != "lo0");
     Some(
         outer.fold((0, 0), |sum, (_, it)| {
             (sum.0 + it.total_received(), sum.1 + it.total_transmitted())

@@ -180,7 +180,7 @@ impl TierLocation {
             if let Some((block_on, task)) = simulated {
                 block_on(task.map(drop).boxed());
             }
-            let result = result.into_inner().ok().and_then(|it| it.recv().ok());
+            let result = result.into_inner().recv().ok();
             result.unwrap_or_else(|| Err(unavailable("the request was cancelled")))
         })
     }
