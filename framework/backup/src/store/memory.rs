@@ -1,14 +1,14 @@
 //! A store in memory.
 
+// The lock is the standard library's, because `objects` returns its guard.
 use std::{
     collections::{BTreeMap, btree_map::Entry},
     future::ready,
-    sync::Arc,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream, stream::BoxStream};
-use parking_lot::{Mutex, MutexGuard};
 
 use super::{Store, StoreError, StoreFuture};
 
@@ -19,7 +19,7 @@ pub struct MemoryStore(Arc<Mutex<BTreeMap<String, Bytes>>>);
 impl MemoryStore {
     /// Locks the objects, to inspect or change them directly.
     pub fn objects(&self) -> MutexGuard<'_, BTreeMap<String, Bytes>> {
-        self.0.lock()
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
