@@ -1,6 +1,10 @@
 //! The settings of an activity, and what its function receives and returns.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    panic::{RefUnwindSafe, UnwindSafe},
+    sync::Arc,
+    time::Duration,
+};
 
 use duractor_journal::EntityId;
 use serde::{Serialize, de::DeserializeOwned};
@@ -148,6 +152,10 @@ pub struct Attempt {
     pub(super) signals: Arc<Signals>,
     pub(crate) node: NodeSlot,
 }
+
+// No application code runs under its locks.
+impl UnwindSafe for Attempt {}
+impl RefUnwindSafe for Attempt {}
 
 impl Attempt {
     /// Returns a UUID that identifies the call. It is stored with the call, so every attempt
