@@ -34,11 +34,6 @@ crate::planted_bugs! {
         HalfCheckpoint,
         /// Entries released for purging are treated as deleted when their segment is sealed.
         PurgeRetained,
-    }
-
-    /// A further deliberate bug. [`Planted`] is exhaustive, so new bugs are added here.
-    #[non_exhaustive]
-    enum Planted, set by plant {
         /// A discarded tail of the log is assumed never to have been acknowledged.
         TailForgotten,
         /// An early election does not wait until the old leader has stopped serving reads.

@@ -15,10 +15,11 @@ mod tests;
 use std::{
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 use aws_lc_rs::digest::{SHA256, digest};
+use data_encoding::HEXLOWER;
 use duractor::{
     Env,
     cluster::ADMIN_AUDIT_FILE,
@@ -26,6 +27,7 @@ use duractor::{
     encryption::Keyring,
 };
 use duractor_journal::disk::{Disk, ReadOnlyDisk};
+use parking_lot::Mutex;
 
 pub use self::encrypted::decrypt;
 #[doc(hidden)]
@@ -148,7 +150,7 @@ fn hash_of(entry: &AuditEntry) -> String {
 }
 
 pub(crate) fn sha256_hex(bytes: &[u8]) -> String {
-    digest(&SHA256, bytes).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(digest(&SHA256, bytes).as_ref())
 }
 
 fn trace(AuditEntry { seq, user, action, reason, outcome, hash, .. }: &AuditEntry) {
@@ -242,7 +244,7 @@ impl AuditLog {
     ) -> io::Result<T> {
         let log = self.clone();
         let done = self.env.offload(move || {
-            let mut known = log.head.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut known = log.head.lock();
             let head = match &mut *known {
                 Some(head) => head,
                 unknown => unknown.insert(log.recover()?),

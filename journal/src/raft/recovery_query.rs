@@ -48,13 +48,12 @@ pub(super) async fn run(replica: &Replica) -> Result<(), Fatal<Group>> {
     let mut rounds =
         Rounds { replica, voters, began, quorum_since: None, warned: false, has_skipped: false };
     let is_caught_up = || recovery.is_reached_by(replica.log.durable().map(to_log_id));
-    let mut backoff = heartbeat;
+    let mut backoff = Backoff { delay: heartbeat, max: MAX_BACKOFF };
     while !is_caught_up() {
         rounds.next().await?;
         if !is_caught_up() {
             sleep(heartbeat).await;
-            let _ = timeout(backoff, recovery.woken.notified()).await;
-            backoff = (backoff * 2).min(MAX_BACKOFF);
+            let _ = timeout(backoff.advance(), recovery.woken.notified()).await;
         }
     }
     replica.log.clear_recovery_flag().await;

@@ -1,12 +1,10 @@
 //! The state that a node's backup tasks share.
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use duractor::{Node, config::BackupSection};
-use duractor_journal::{Timestamp, wait};
+use duractor_journal::{Timestamp, backoff::Backoff, wait};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::status::{Activity, BackupStatus, Problems};
@@ -73,7 +71,7 @@ impl Context {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(super) fn change(&self, change: impl FnOnce(&mut State)) {
@@ -152,13 +150,12 @@ impl Context {
     where
         F: Future<Output = Result<T>>,
     {
-        let mut delay = Duration::from_millis(100);
+        let mut backoff = Backoff::from_millis(100, 2_000);
         loop {
             if let Some(done) = self.note(activity, attempt().await) {
                 return done;
             }
-            tokio::time::sleep(delay).await;
-            delay = (2 * delay).min(Duration::from_secs(2));
+            tokio::time::sleep(backoff.advance()).await;
         }
     }
 }

@@ -1,5 +1,6 @@
 //! A store in memory.
 
+// The lock is the standard library's, because `objects` returns its guard.
 use std::{
     collections::{BTreeMap, btree_map::Entry},
     future::ready,

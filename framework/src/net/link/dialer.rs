@@ -1,13 +1,10 @@
 //! The dialer, which maintains a link to an address.
 
-use std::{
-    net::SocketAddr,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use duractor_journal::{Member, transport::Priority};
 use futures_util::future::try_join;
+use parking_lot::Mutex;
 use tokio::{
     net::TcpStream,
     time::{sleep, timeout},
@@ -23,7 +20,7 @@ use super::{
     supervisor,
     wire::{Purpose, Token},
 };
-use crate::{net::host::Host, support::locks::lock};
+use crate::{net::host::Host, support::task::Backoff};
 
 /// The reason why a dial failed.
 #[derive(Debug, thiserror::Error)]
@@ -38,7 +35,8 @@ enum DialError {
 /// Dials an address whenever there is no link to the node at that address. Aborting the task closes
 /// the link that it dialed.
 pub(crate) async fn keep(core: Arc<LinkContext>, address: String) {
-    let mut backoff = Backoff::new(&core);
+    let first = Backoff::from_millis(core.config.backoff_min_ms, core.config.backoff_max_ms);
+    let mut backoff = first.clone();
     let mut host = Host::new(&address, core.resolver.clone());
     let mut last_peer: Option<SeenPeer> = None;
     let mut failures = 0_u64;
@@ -47,7 +45,7 @@ pub(crate) async fn keep(core: Arc<LinkContext>, address: String) {
         if let Some(link) = last_peer.and_then(|seen| core.link(seen.peer)) {
             follow(&link, &mut host, &mut last_peer).await;
             failures = 0;
-            backoff = Backoff::new(&core);
+            backoff = first.clone();
         } else {
             let found = host.addresses().await;
             core.end_resolving(&address);
@@ -60,7 +58,7 @@ pub(crate) async fn keep(core: Arc<LinkContext>, address: String) {
                 Ok(dialled) => {
                     follow(&dialled.0, &mut host, &mut last_peer).await;
                     failures = 0;
-                    backoff = Backoff::new(&core);
+                    backoff = first.clone();
                 }
                 Err(DialError::Unreachable(error)) if failures == 0 => {
                     tracing::warn!(
@@ -85,14 +83,17 @@ pub(crate) async fn keep(core: Arc<LinkContext>, address: String) {
                         }
                         // A name shared by several nodes may resolve to another one on a later
                         // attempt.
-                        backoff.next_ms = core.config.backoff_max_ms;
+                        backoff.delay = backoff.max;
                     }
                 }
             }
         }
         // Back off after a session ends too, because an immediate redial would reach a peer that is
         // still shutting down.
-        sleep(backoff.next()).await;
+        // Each delay is drawn from the upper half of the current limit.
+        let most = backoff.advance().as_millis() as u64;
+        let drawn = core.config.env.entropy.next_u64() % (most - most / 2 + 1);
+        sleep(Duration::from_millis(most / 2 + drawn)).await;
     }
 }
 
@@ -136,14 +137,14 @@ async fn session(
     let guard = SetupGuard::new(core);
     let seen = Mutex::new(*last_peer);
     let decide = |met: &PeerInfo| {
-        *lock(&seen) = Some(SeenPeer { peer: met.peer, at: resolved });
+        *seen.lock() = Some(SeenPeer { peer: met.peer, at: resolved });
         let (link, lost) = core.begin_dialled(met)?;
         guard.set(&link);
         Ok((link, lost))
     };
     let handshake = handshake(core, stream, Purpose::Session, &decide);
     let met = timeout(limit, handshake).await.map_err(timed_out).flatten();
-    *last_peer = *lock(&seen);
+    *last_peer = *seen.lock();
     let (wire, _, link) = met?;
     supervisor::start(core, &link, wire);
 
@@ -208,26 +209,6 @@ async fn connect(
         }
     }
     Err(last)
-}
-
-/// Exponential backoff with jitter. Each delay is drawn from the upper half of the current limit.
-struct Backoff<'c> {
-    core: &'c LinkContext,
-    next_ms: u64,
-}
-
-impl<'c> Backoff<'c> {
-    fn new(core: &'c LinkContext) -> Self {
-        Self { core, next_ms: core.config.backoff_min_ms }
-    }
-
-    fn next(&mut self) -> Duration {
-        let most = self.next_ms;
-        self.next_ms = (most * 2).min(self.core.config.backoff_max_ms);
-        let least = most / 2;
-        let drawn = self.core.config.env.entropy.next_u64() % (most - least + 1);
-        Duration::from_millis(least + drawn)
-    }
 }
 
 #[cfg(test)]

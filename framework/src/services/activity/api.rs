@@ -1,6 +1,10 @@
 //! The settings of an activity, and what its function receives and returns.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    panic::{RefUnwindSafe, UnwindSafe},
+    sync::Arc,
+    time::Duration,
+};
 
 use duractor_journal::EntityId;
 use serde::{Serialize, de::DeserializeOwned};
@@ -10,6 +14,7 @@ use crate::{
     entity::{erased_effect::BoxError, system_state::activities::PendingCall},
     net::framing::short,
     runtime::node_context::NodeSlot,
+    support::task::Backoff,
 };
 
 /// The most bytes in a checkpoint.
@@ -101,8 +106,8 @@ impl ActivitySettings {
 
     /// Returns the delay after an attempt that followed this many failures.
     pub(super) fn delay(&self, failures: u32, random: u64) -> Duration {
-        let (first, max) = self.backoff;
-        let full = first.saturating_mul(1 << failures.min(31)).min(max);
+        let (delay, max) = self.backoff;
+        let full = Backoff { delay, max }.after(failures);
         full - full / 2048 * (random % 1024) as u32
     }
 }
@@ -147,6 +152,10 @@ pub struct Attempt {
     pub(super) signals: Arc<Signals>,
     pub(crate) node: NodeSlot,
 }
+
+// No application code runs under its locks.
+impl UnwindSafe for Attempt {}
+impl RefUnwindSafe for Attempt {}
 
 impl Attempt {
     /// Returns a UUID that identifies the call. It is stored with the call, so every attempt

@@ -31,7 +31,7 @@ pub(crate) use self::wire::any_bytes;
 use std::{
     collections::BTreeSet,
     sync::{
-        Arc, Mutex, OnceLock, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
@@ -45,6 +45,7 @@ use duractor_journal::{
     transport::{Channel, Event, Priority, Receiver, SendError},
 };
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::{
     runtime::Handle,
     time::{Instant, timeout, timeout_at},
@@ -72,7 +73,7 @@ use crate::{
         envelope::RemoteReply, erased_effect::Options, error::AskError, system_state::Origin,
     },
     net::{framing::Rejection, link::is_client, pending_requests::PendingRequests},
-    support::{locks::lock, task::deadline},
+    support::task::deadline,
 };
 
 /// The maximum number of remote commands awaiting a reply, and separately of fire-and-forget ones.
@@ -241,7 +242,7 @@ impl Router {
 
     /// Records the members on which each shard should be placed. They know its leader.
     pub(crate) fn set_placement(&self, replicas: Vec<Vec<Member>>) {
-        *lock(&self.replicas) = replicas;
+        *self.replicas.lock() = replicas;
     }
 
     /// Returns a shard's leader as last reported by other nodes.
@@ -267,7 +268,7 @@ impl Router {
         }
         let mut hints: Vec<_> = hints.collect();
         let peers = self.transport.peers();
-        let replicas = lock(&self.replicas);
+        let replicas = self.replicas.lock();
         let placed = replicas.get(usize::from(shard.0)).into_iter().flatten();
         hints.extend(placed.filter(|member| peers.contains(member)));
         drop(replicas);

@@ -78,16 +78,14 @@ impl Router {
 
 #[cfg(test)]
 mod tests {
-    use std::{
-        sync::{Mutex, OnceLock},
-        time::Duration,
-    };
+    use std::{sync::OnceLock, time::Duration};
 
     use bytes::Bytes;
     use duractor_journal::{
         EntityId,
         transport::{Event, Priority, Receiver, SendError},
     };
+    use parking_lot::Mutex;
 
     use super::*;
     use crate::{
@@ -109,7 +107,7 @@ mod tests {
     impl MockTransport for Rejecting {
         fn send(&self, _: Priority, frame: Bytes) -> Result<(), SendError> {
             let Ok(Frame::Ask(ask)) = Frame::decode(&frame) else { panic!("{frame:?}") };
-            self.received.lock().expect("lock").push(ask.command.clone());
+            self.received.lock().push(ask.command.clone());
             let unknown = AskError::UnknownCommand { kind: ask.kind, command: ask.command };
             let reply = Frame::Reply { id: ask.id, reply: Err(Rejection::from(&unknown)) };
             let frame = reply.encode().expect("encodes");
