@@ -342,45 +342,20 @@ pub use runtime::backup_hooks::{
 #[doc(hidden)]
 pub use support::planted;
 
-// The paths that earlier releases documented.
-#[doc(hidden)]
+// Short paths that the manual, this reference and error messages show.
+#[doc(no_inline)]
 pub use self::{
-    client::{Client, ClientAsk, ClientRef, ClientTransaction},
-    cluster::{Lineage, Member, NodeId, NotReady, load},
+    client::Client,
     codec::{
-        CodecError, Payload, Schema, SchemaError, Shape, check_schemas,
-        command::{self, decode_reply, encode_reply},
-        event::{self, Upcast},
+        Payload, Schema, SchemaError, Shape, check_schemas,
+        event::Upcast,
         json::{self, Json},
     },
-    coordination::{
-        Barrier, CoordinationError, Forward, Guard, HolderInfo, Leader, LeaderCall, LeaderError,
-        LeaderInfo, Leadership, Lock, MAX_PARTIES, MAX_PERMITS, Occurrence, Schedule, Semaphore,
-        Session, SessionId, SessionOptions, Singleton,
-    },
-    entities::{
-        Ask, AskBatch, AskStale, CommandSet, DeliveryError, EffectBuilder, Eviction, Metadata,
-        MetadataError, Outcome, PendingDelivery, PendingReminder, PendingWork, Replace, Replaced,
-        SideEffectContext, Stale, TraceContext, Tracer,
-    },
-    monitoring::{
-        ClusterHealth, CommandStats, EncryptionStatus, InvalidNodeEventId, NodeEvent, NodeEventId,
-        NodeEventKind, NodeEvents,
-    },
-    projection::{
-        Batch, Chunk, Committed, ConsistencyToken, DeadLetter, Deletion, FailurePolicy,
-        InvalidToken, Projection, ProjectionError, ProjectionName, ProjectionPhase, ProjectionSpec,
-        ProjectionStatus, Projections, Resume, Sink, SinkError, Worker, WorkerStatus,
-    },
-    query::{
-        Action, AsOf, Change, EventCursor, EventQuery, Events, PastState, QueryError,
-        RecordedEvent, Update,
-    },
-    schema::{
-        RenderError, SchemaConflict, SchemaFile, SchemaFileError, StoredSchemas, golden,
-        golden_command, golden_reply, golden_state,
-    },
-    storage::{Ack, Clock, Env, Journal, JournalError, Position, ShardId, ShardMap, SnapshotStore},
-    tenant::{InvalidTenant, Tenant, TenantClient, TenantNode},
-    transaction::{ReplyKey, Transaction, TransactionError, TransactionReplies, Veto},
+    coordination::{Schedule, Singleton},
+    entities::{Metadata, Outcome, Replace, TraceContext},
+    monitoring::NodeEventKind,
+    projection::{Chunk, Projection},
+    schema::{SchemaFile, StoredSchemas, golden},
+    storage::{Env, Journal},
+    transaction::TransactionError,
 };

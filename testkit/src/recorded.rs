@@ -26,7 +26,8 @@ use std::{collections::BTreeMap, fmt::Write as _};
 
 use bytes::Bytes;
 use duractor::{
-    AskError, CodecError, EntityId, EntityRef, Event, EventSourced, Seq,
+    AskError, EntityId, EntityRef, Event, EventSourced, Seq,
+    codec::CodecError,
     query::QueryError,
     testing::{
         DELETED, decode_state, encode_state, from_hex, is_deletion, is_reserved, records, to_hex,

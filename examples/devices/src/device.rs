@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use duractor::{Eviction, prelude::*};
+use duractor::{entities::Eviction, prelude::*};
 use serde::{Deserialize, Serialize};
 
 /// Name of the device's only reminder. Setting it again replaces it.

@@ -8,7 +8,7 @@ use devices::{
     device::{DeviceEvent, Devices, Look, Overdue, Report},
     nodes::Nodes,
 };
-use duractor::{Seq, golden, golden_command};
+use duractor::{Seq, golden, schema::golden_command};
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 

@@ -24,7 +24,7 @@
 
 #![allow(missing_docs, reason = "field and variant names are self-explanatory")]
 
-use duractor::{DeliveryError, Outcome, prelude::*};
+use duractor::{Outcome, entities::DeliveryError, prelude::*};
 use serde::{Deserialize, Serialize};
 
 use crate::{

@@ -16,8 +16,10 @@ use axum::{
     routing::{get, post},
 };
 use duractor::{
-    NodeId, ShardId,
-    cluster::{Cluster, ClusterError, DrainMode, DrainStatus, RebalancePlan, RejectReason, WhatIf},
+    cluster::{
+        Cluster, ClusterError, DrainMode, DrainStatus, NodeId, RebalancePlan, RejectReason, WhatIf,
+    },
+    storage::ShardId,
 };
 use duractor_admin::Admin;
 use serde::{Deserialize, de::DeserializeOwned};

@@ -12,7 +12,10 @@ use axum::{
     },
     routing::get,
 };
-use duractor::{Change, EventCursor, EventQuery, Events, Node, QueryError};
+use duractor::{
+    Node,
+    query::{Change, EventCursor, EventQuery, Events, QueryError},
+};
 use futures_util::{
     FutureExt, StreamExt,
     future::{BoxFuture, Shared},

@@ -14,7 +14,8 @@ use axum::{
     routing::{delete, get, post},
 };
 use duractor::{
-    Ask, AskError, Command, EntityRef, Env, Handle, Metadata, Node, RequestId, Seq, Tenant,
+    AskError, Command, EntityRef, Env, Handle, Metadata, Node, RequestId, Seq, entities::Ask,
+    tenant::Tenant,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::json;

@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use duractor::{CoordinationError, Env, Node};
+use duractor::{Env, Node, coordination::CoordinationError};
 
 /// The lock's name.
 const LOCK: &str = "invoices";

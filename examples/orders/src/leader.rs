@@ -15,7 +15,9 @@ use axum::{
     routing::post,
 };
 use duractor::{
-    Command, CommitStatus, Forward, LeaderCall, LeaderError, LeaderInfo, Leadership, Member, Node,
+    Command, CommitStatus, Node,
+    cluster::Member,
+    coordination::{Forward, LeaderCall, LeaderError, LeaderInfo, Leadership},
 };
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};

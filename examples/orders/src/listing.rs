@@ -10,8 +10,9 @@ use axum::{
     routing::get,
 };
 use duractor::{
-    ConsistencyToken, EventQuery, EventSourced, Node, NodeBuilder, ProjectionError, ProjectionSpec,
-    SinkError, Timestamp,
+    EventSourced, Node, NodeBuilder, Timestamp,
+    projection::{ConsistencyToken, ProjectionError, ProjectionSpec, SinkError},
+    query::EventQuery,
 };
 use duractor_sinks::embedded::{self, Found, Index, PageCursor, ReadError, ReadModel, Rows};
 use serde::{Deserialize, Serialize};

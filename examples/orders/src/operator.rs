@@ -12,9 +12,10 @@ use axum::{
 };
 use clap::Args;
 use duractor::{
-    Env, ShardId,
+    Env,
     cluster::{BalanceStatus, Cluster, ClusterError, DrainMode, DrainStatus, RebalancePlan},
     config::Loader,
+    storage::ShardId,
 };
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};

@@ -10,7 +10,7 @@ use axum::{
     middleware::Next,
     response::Response,
 };
-use duractor::{TraceContext, Tracer};
+use duractor::{TraceContext, entities::Tracer};
 use opentelemetry::{
     Context,
     trace::{SpanContext, Status, TraceContextExt, TraceFlags, TracerProvider},

@@ -6,7 +6,9 @@ use std::{collections::BTreeMap, ffi::OsStr, fmt};
 
 use clap::{Arg, Args, ValueEnum, builder::TypedValueParser, error::ErrorKind};
 use duractor::{
-    Action, BoxError, Change, EventQuery, EventSourced, FailurePolicy, NodeBuilder, ProjectionSpec,
+    BoxError, EventSourced, NodeBuilder,
+    projection::{FailurePolicy, ProjectionSpec},
+    query::{Action, Change, EventQuery},
 };
 use duractor_sinks::postgres::{Handler, Postgres, Transaction};
 use serde::{Deserialize, Serialize};

@@ -21,9 +21,11 @@ use axum::{
 };
 use clap::Args;
 use duractor::{
-    Env, Node, NodeBuilder, SessionOptions, ShardId,
+    Env, Node, NodeBuilder,
     cluster::{Cluster, ClusterComponents, ClusterError},
     config::{Config, Loader},
+    coordination::SessionOptions,
+    storage::ShardId,
 };
 use duractor_admin::{Admin, shutdown_signal};
 use duractor_backup::witness::Witness;

@@ -9,7 +9,7 @@ use axum::{
     http::StatusCode,
     routing::{get, post},
 };
-use duractor::{Command, EventSourced, Handle, LeaderError, Node};
+use duractor::{Command, EventSourced, Handle, Node, coordination::LeaderError};
 use serde_json::{Value, json};
 
 use crate::{

@@ -8,8 +8,8 @@ use std::{
 };
 
 use duractor::{
-    Env, Member, Node, NodeId,
-    cluster::{Cluster, NodeQuery, RejectReason},
+    Env, Node,
+    cluster::{Cluster, Member, NodeId, NodeQuery, RejectReason},
     config::Config,
 };
 use futures_util::{

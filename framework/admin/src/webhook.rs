@@ -8,7 +8,9 @@ use axum::{
     body::{Body, Bytes},
     http::{HeaderValue, Method, Request, StatusCode, Uri, header},
 };
-use duractor::{Node, NodeEventKind as Kind, NodeEvents, Timestamp, config::AdminSection};
+use duractor::{
+    Node, NodeEventKind as Kind, Timestamp, config::AdminSection, monitoring::NodeEvents,
+};
 use duractor_journal::{backoff::Backoff, wait::spawn};
 use tokio::time::{sleep, timeout};
 
@@ -163,7 +165,11 @@ async fn forward(context: &Shared, node: &Node, mut events: NodeEvents) {
 }
 
 /// Posts an event, with retries. Returns whether the webhook accepted it.
-async fn deliver(context: &Shared, client: &Client, event: &duractor::NodeEvent) -> bool {
+async fn deliver(
+    context: &Shared,
+    client: &Client,
+    event: &duractor::monitoring::NodeEvent,
+) -> bool {
     let json = NodeEvent::of(event, &context.policy().config.cluster.name);
     let body = Bytes::from(serde_json::to_vec(&json).unwrap_or_default());
     let mut backoff = BACKOFF;

@@ -37,7 +37,7 @@ pub struct RestoreRange {
     pub from: Timestamp,
     /// The latest time.
     pub to: Timestamp,
-    /// The [number](duractor::Lineage::number) of the lineage that was running.
+    /// The [number](duractor::cluster::Lineage::number) of the lineage that was running.
     pub lineage: u64,
 }
 

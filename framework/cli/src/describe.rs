@@ -1,6 +1,6 @@
 //! Describing entities, groups of commands and machines, for the commands and the doctor alike.
 
-use duractor::Tenant;
+use duractor::tenant::Tenant;
 use duractor_admin::api::{EntityName, Machine, Measure, Reading, Subject};
 
 use crate::text::{bytes, list, micros};

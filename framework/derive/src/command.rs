@@ -67,7 +67,7 @@ pub(crate) fn implement(
 
             fn encode(&self) -> ::duractor::__private::Result<
                 ::duractor::__private::Bytes,
-                ::duractor::CodecError,
+                ::duractor::codec::CodecError,
             > {
                 let #pattern = self;
                 ::duractor::__private::Encoder::command(#name, &|__out| {
@@ -100,7 +100,7 @@ pub(crate) fn implement(
             fn decode(
                 __version: ::duractor::__private::u16,
                 __payload: &[::duractor::__private::u8],
-            ) -> ::duractor::__private::Result<Self, ::duractor::CodecError> {
+            ) -> ::duractor::__private::Result<Self, ::duractor::codec::CodecError> {
                 let __name = #name;
                 match __version {
                     #own => ::duractor::__private::Ok({ #decode }),

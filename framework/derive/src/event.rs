@@ -135,7 +135,7 @@ fn implement(ident: &Ident, live: &[Live], retired: &[History]) -> TokenStream {
 
             fn encode(&self) -> ::duractor::__private::Result<
                 ::duractor::__private::Bytes,
-                ::duractor::CodecError,
+                ::duractor::codec::CodecError,
             > {
                 match #this { #(#encode),* }
             }
@@ -146,7 +146,7 @@ fn implement(ident: &Ident, live: &[Live], retired: &[History]) -> TokenStream {
                 __payload: &[::duractor::__private::u8],
             ) -> ::duractor::__private::Result<
                 ::duractor::__private::Vec<Self>,
-                ::duractor::CodecError,
+                ::duractor::codec::CodecError,
             > {
                 match (__name, __version) {
                     #(#decode,)*

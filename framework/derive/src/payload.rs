@@ -35,7 +35,7 @@ pub(crate) fn derive(input: &DeriveInput) -> Result<TokenStream> {
                 __name: &::duractor::__private::str,
                 __version: ::duractor::__private::u16,
                 __payload: &[::duractor::__private::u8],
-            ) -> ::duractor::__private::Result<Self, ::duractor::CodecError> {
+            ) -> ::duractor::__private::Result<Self, ::duractor::codec::CodecError> {
                 ::duractor::__private::Ok({ #value })
             }
 

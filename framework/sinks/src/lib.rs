@@ -1,4 +1,4 @@
-//! Ready-made [sinks](duractor::Sink) for Duractor projections.
+//! Ready-made [sinks](duractor::projection::Sink) for Duractor projections.
 //!
 //! Each sink stores its position atomically with its data, so every event takes effect exactly
 //! once. Each has a module and a Cargo feature:

@@ -135,7 +135,7 @@ impl Cluster {
     ///
     /// Data that only the lost nodes had is lost, and those nodes must never be started with their
     /// disks again. This node's data is kept, except for snapshots in the data directory that are
-    /// ahead of its log. The cluster starts a new [`Lineage`](crate::Lineage).
+    /// ahead of its log. The cluster starts a new [`Lineage`](crate::cluster::Lineage).
     ///
     /// Returns the shards whose local replica is missing, outdated or incomplete. They start empty
     /// or from that replica.

@@ -28,7 +28,7 @@ use crate::codec::{
 ///
 /// let bytes = Add { by: 2 }.encode()?;
 /// assert_eq!(Add::decode(1, &bytes)?.by, 2);
-/// # Ok::<(), duractor::CodecError>(())
+/// # Ok::<(), duractor::codec::CodecError>(())
 /// ```
 ///
 /// # Derive attributes
@@ -57,7 +57,7 @@ use crate::codec::{
 /// Any type that implements serde's `Serialize` and `Deserialize` works from every node. A value
 /// that postcard cannot represent, such as a `serde_json::Value` or a `Decimal`, is sent as JSON.
 ///
-/// A reply that JSON would not [preserve](crate::json) either reaches only a caller on the entity's
+/// A reply that JSON would not [preserve](crate::codec::json) either reaches only a caller on the entity's
 /// own node. Any other caller gets an error before the command takes effect, and a duplicate
 /// request gets [`AskError::AlreadyExecuted`](crate::AskError::AlreadyExecuted).
 ///

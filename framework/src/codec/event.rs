@@ -22,7 +22,7 @@
 //! assert_eq!(event.schema(), Schema { name: "order-placed", version: 1 });
 //! // `customer` (its length, then the text), then `total_cents` (as a varint): nothing else.
 //! assert_eq!(event.encode()?, &b"\x03ada\xe7\x07"[..]);
-//! # Ok::<(), duractor::CodecError>(())
+//! # Ok::<(), duractor::codec::CodecError>(())
 //! ```
 //!
 //! Each enum variant is a separate event, and a struct is a single event. The name defaults to the
@@ -72,7 +72,7 @@
 //! let new = After::Placed { customer: "ada".into(), total_cents: 5 };
 //! assert_eq!(old.schema(), new.schema());
 //! assert_eq!(old.encode()?, new.encode()?);
-//! # Ok::<(), duractor::CodecError>(())
+//! # Ok::<(), duractor::codec::CodecError>(())
 //! ```
 //!
 //! # What needs a new version
@@ -107,7 +107,7 @@
 //! }
 //!
 //! assert_eq!(Paid::decode("Paid", 1, &[9])?, [Paid { cents: 9, currency: "EUR".into() }]);
-//! # Ok::<(), duractor::CodecError>(())
+//! # Ok::<(), duractor::codec::CodecError>(())
 //! ```
 //!
 //! To change an event in any other way:
@@ -144,7 +144,7 @@
 //!     OrderEvent::decode("Placed", 1, b"\x03ada\x09")?,
 //!     [OrderEvent::Placed { customer: "ada".into(), total_cents: 900 }]
 //! );
-//! # Ok::<(), duractor::CodecError>(())
+//! # Ok::<(), duractor::codec::CodecError>(())
 //! ```
 //!
 //! For version 3, add `PlacedV2`. Upcasts form a chain in which only the last link produces the
@@ -213,7 +213,7 @@
 //!
 //! assert_eq!(OrderEvent::decode("PaidInTwo", 1, &[3, 4])?.len(), 2);
 //! assert_eq!(OrderEvent::decode("Viewed", 1, &[])?, []);
-//! # Ok::<(), duractor::CodecError>(())
+//! # Ok::<(), duractor::codec::CodecError>(())
 //! ```
 //!
 //! A retired name stays reserved: using it for another event is a compile error.

@@ -22,7 +22,7 @@ use super::{
 
 /// The remedy for a type that postcard cannot represent.
 const USE_JSON: &str = "store it as JSON with the type `duractor::Json<T>`, or with \
-                        `#[serde(with = \"duractor::json\")]` on a field of a nested type";
+                        `#[serde(with = \"duractor::codec::json\")]` on a field of a nested type";
 
 /// What is needed to check the encoding of a type, without the type itself.
 struct Reading {

@@ -11,7 +11,7 @@ use super::defaults::section_with_defaults;
 pub(super) const MAX_RATE: u32 = 100_000_000;
 
 section_with_defaults! {
-    /// The rate limits of [tenants](crate::Tenant).
+    /// The rate limits of [tenants](crate::tenant::Tenant).
     ///
     /// Each node applies them to the commands of its own callers and of the clients that send to
     /// it. Deliveries, reminders, timers, side effects and singletons are never limited.

@@ -104,7 +104,7 @@ pub trait DurableState: Sized + Send + Sync + 'static {
 
 /// The only event of a [`DurableState`] entity, which replaces its whole state.
 ///
-/// A [query](crate::EventQuery) of such a kind is a change stream: it may omit superseded states,
+/// A [query](crate::query::EventQuery) of such a kind is a change stream: it may omit superseded states,
 /// but always arrives at the current state of every entity.
 pub struct Replaced<T: DurableState> {
     state: T::State,

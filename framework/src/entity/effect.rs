@@ -167,7 +167,7 @@ impl<E: EventSourced, R> Effect<E, R> {
     }
 
     /// Replies without changing anything, like [`reply`](Self::reply), and vetoes the enclosing
-    /// [transaction](crate::Transaction), if there is one.
+    /// [transaction](crate::transaction::Transaction), if there is one.
     ///
     /// No command of a vetoed transaction takes effect. Its caller receives the reply in
     /// [`TransactionError::Vetoed`](crate::TransactionError::Vetoed).

@@ -146,7 +146,7 @@ macro_rules! parts {
         /// [`mailbox`](crate::EntitySettings::mailbox) holds, a caller's command that would start
         /// another is rejected with [`AskError::Busy`](crate::AskError::Busy).
         ///
-        /// A retry with the same [request id](crate::Ask::request_id) does not run it again. If the
+        /// A retry with the same [request id](crate::entities::Ask::request_id) does not run it again. If the
         /// effect has no events, this holds only until the entity is removed from memory, for
         /// example when its shard moves.
         pub fn then<F>(mut self, side: impl FnOnce(SideEffectContext) -> F + Send + 'static) -> Self

@@ -112,7 +112,7 @@ pub enum AskError {
         /// The entity.
         entity: EntityId,
     },
-    /// The command was sent as a stale read ([`Ask::stale`](crate::Ask::stale)), but its handler
+    /// The command was sent as a stale read ([`Ask::stale`](crate::entities::Ask::stale)), but its handler
     /// returned an event, a timer, a side effect or another change. Nothing was done.
     #[error("stale read of {entity} rejected: the command is not read-only")]
     NotARead {
@@ -261,7 +261,7 @@ pub enum AskError {
     #[error("a delivery must address an application entity of its sender's tenant")]
     DeliveryForbidden,
     /// This cluster is not the primary [site](crate::site). Send the command there, or make it a
-    /// [stale read](crate::Ask::stale).
+    /// [stale read](crate::entities::Ask::stale).
     #[error("this site is not the primary; send commands to the site {primary}{}", .address.as_ref().map(|it| format!(" at {it}")).unwrap_or_default())]
     Standby {
         /// The primary's name.

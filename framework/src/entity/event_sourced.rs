@@ -49,7 +49,7 @@ pub trait EventSourced: Sized + Send + Sync + 'static {
         EntitySettings::default()
     }
 
-    /// Returns the tags to store with an event, for use by [projections](crate::Committed::tags).
+    /// Returns the tags to store with an event, for use by [projections](crate::projection::Committed::tags).
     fn tags(&self, event: &Self::Event) -> Vec<String> {
         let _ = event;
         Vec::new()

@@ -79,7 +79,7 @@ pub fn golden<E: Event>(rows: &[(&[E], &str, u16, &str)]) {
 /// # Examples
 ///
 /// ```
-/// # use duractor::{Command, golden_command};
+/// # use duractor::{Command, schema::golden_command};
 /// # #[derive(Command)] #[command(reply = ())] struct Add { by: i64 }
 /// golden_command(&[(&Add { by: 2 }, 1, "04")]);
 /// ```
@@ -92,7 +92,7 @@ pub fn golden<E: Event>(rows: &[(&[E], &str, u16, &str)]) {
 /// this.
 ///
 /// ```
-/// # use duractor::{Command, golden_command};
+/// # use duractor::{Command, schema::golden_command};
 /// # #[derive(Command)] #[command(reply = ())] struct Add { by: i64 }
 /// golden_command(&[(&Add { by: 2 }, 1, "Add:04")]);
 /// ```
@@ -128,7 +128,7 @@ pub fn golden_command<C: Command>(rows: &[(&C, u16, &str)]) {
 /// # Examples
 ///
 /// ```
-/// # use duractor::{Command, golden_reply};
+/// # use duractor::{Command, schema::golden_reply};
 /// # #[derive(Command)] #[command(reply = Result<u32, String>)] struct Sell { pieces: u32 }
 /// golden_reply::<Sell>(&[(&Ok(2), 1, "0002"), (&Err("no".into()), 1, "01026e6f")]);
 /// ```
@@ -160,7 +160,7 @@ pub fn golden_reply<C: Command>(rows: &[(&C::Reply, u16, &str)]) {
 /// # Examples
 ///
 /// ```
-/// # use duractor::{golden_state, prelude::*};
+/// # use duractor::{schema::golden_state, prelude::*};
 /// # #[derive(Event)] enum Changed { Added { by: i64 } }
 /// # #[derive(Command)] #[command(reply = i64)] struct Get;
 /// # struct Counter;

@@ -24,7 +24,7 @@ pub(crate) type Entries = BTreeMap<String, String>;
 
 /// Text that travels with a command, such as a correlation id and a trace context. Cheap to clone.
 ///
-/// Attach it with [`Ask::metadata`](crate::Ask::metadata). The handler finds it in its
+/// Attach it with [`Ask::metadata`](crate::entities::Ask::metadata). The handler finds it in its
 /// [`Context`](crate::Context), it is stored with each of the command's events, and the command's
 /// deliveries and calls inherit it.
 ///
@@ -33,7 +33,7 @@ pub(crate) type Entries = BTreeMap<String, String>;
 /// ```
 /// use duractor::{Metadata, TraceContext};
 ///
-/// # fn example(header: &str) -> Result<(), duractor::MetadataError> {
+/// # fn example(header: &str) -> Result<(), duractor::entities::MetadataError> {
 /// let metadata = Metadata::new().with("correlation_id", "c-17")?;
 /// let metadata = metadata.with_trace(TraceContext::parse(header));
 /// assert_eq!(metadata.get("correlation_id"), Some("c-17"));

@@ -279,7 +279,11 @@ impl Handle<Inspect> for Coordinator {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{encode_reply, golden, golden_command, golden_state};
+    use crate::{
+        codec::command::encode_reply,
+        golden,
+        schema::{golden_command, golden_state},
+    };
 
     #[test]
     fn stored_format_is_stable() {

@@ -50,7 +50,7 @@ impl<E: EventSourced, R> Effect<E, R> {
     /// handler may wait for another call.
     ///
     /// The call is as durable as any [other](Self::call), and continues if the caller stops
-    /// waiting. A retry with the same [request id](crate::Ask::request_id) makes no second call and
+    /// waiting. A retry with the same [request id](crate::entities::Ask::request_id) makes no second call and
     /// gets the same reply, also after a failover. A caller without a request id gets
     /// [`AskError::Lost`] if the entity moves, restarts or is passivated in the meantime.
     ///

@@ -151,7 +151,7 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets the rate limits of [tenants](crate::Tenant). Defaults to the `tenants.*` keys of the
+    /// Sets the rate limits of [tenants](crate::tenant::Tenant). Defaults to the `tenants.*` keys of the
     /// configuration, or to no limits.
     pub fn tenant_limits(self, limits: TenantsSection) -> Self {
         Self { tenants: Some(limits), ..self }

@@ -319,7 +319,7 @@ impl Node {
     ///    leaderships is transferred once its shard's singletons have finished, so that the shard
     ///    stays available. All transfers must complete within a further `cluster.hand_over_ms`.
     /// 3. The node's sessions end. Tasks that wait for a lock get an error. Holders are notified
-    ///    through [`Guard::lost`](crate::Guard::lost) and have one second to release; anything held
+    ///    through [`Guard::lost`](crate::coordination::Guard::lost) and have one second to release; anything held
     ///    longer is freed when its lease expires.
     /// 4. The node stops accepting commands, replies to all accepted ones, saves the snapshots that
     ///    are due, stops the entities, and closes the journal and the snapshot store. Commands that

@@ -36,7 +36,7 @@ impl Node {
 impl<E: Handle<C>, C: Command> Ask<E, C> {
     /// Sends the command, and returns its reply with a token for [`Projections::wait_for`]. The
     /// token costs one more request to the shard's owner. It needs the commit, so
-    /// [`Ack::Leader`](crate::Ack::Leader) is treated as `Quorum`.
+    /// [`Ack::Leader`](crate::storage::Ack::Leader) is treated as `Quorum`.
     ///
     /// # Errors
     ///

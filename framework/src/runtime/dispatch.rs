@@ -34,7 +34,7 @@ struct EncodedCommand<'a> {
 
 /// Sends a command to an entity and waits for the reply.
 ///
-/// The reply is in the format of [`encode_reply`](crate::encode_reply), or empty if it is no longer
+/// The reply is in the format of [`encode_reply`](crate::codec::command::encode_reply), or empty if it is no longer
 /// known. While leadership moves, the command is retried until the deadline: always if the attempt
 /// cannot have taken effect, and otherwise only if it is `repeatable`.
 ///

@@ -215,7 +215,10 @@ impl HistoryRecord {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{PendingDelivery, PendingReminder, golden_command};
+    use crate::{
+        entities::{PendingDelivery, PendingReminder},
+        schema::golden_command,
+    };
 
     /// Nodes of different releases exchange these bytes, so they must never change.
     #[test]

@@ -2,7 +2,7 @@
 //! run.
 //!
 //! A replica state handles only read-only commands, and catches up with the log on demand. It
-//! serves stale reads ([`Ask::stale`](crate::Ask::stale)), and lets a node that is about to receive
+//! serves stale reads ([`Ask::stale`](crate::entities::Ask::stale)), and lets a node that is about to receive
 //! a shard preload its hottest entities. When an entity starts on this node, it takes over its
 //! replica state and replays only the newest events.
 

@@ -121,6 +121,6 @@ impl Handle<ResumeWork> for Lineages {
 mod tests {
     #[test]
     fn command_encoding_is_stable() {
-        crate::golden_command(&[(&super::ResumeWork {}, 1, "resume:")]);
+        crate::schema::golden_command(&[(&super::ResumeWork {}, 1, "resume:")]);
     }
 }

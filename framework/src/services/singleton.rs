@@ -229,7 +229,7 @@ pub struct Singleton {
 
 impl Singleton {
     /// In [`Projection::project`](crate::Projection::project), returns the metadata of the chunk's
-    /// event at this [position](crate::Committed::position). For any other position it is empty.
+    /// event at this [position](crate::projection::Committed::position). For any other position it is empty.
     #[must_use]
     pub fn event_metadata(&self, position: Position) -> Metadata {
         let projected = self.projected.lock();

@@ -2,7 +2,7 @@
 //!
 //! Uses real nodes and a real client, over mutual TLS on loopback.
 
-use duractor::{QueryError, cluster::ClusterStatus};
+use duractor::{cluster::ClusterStatus, query::QueryError};
 
 use crate::{common::*, link_kit::wait_until};
 
@@ -422,12 +422,12 @@ async fn command_with_another_shape_is_not_sent() {
 #[derive(Clone, Default)]
 struct Sum(Arc<AtomicI64>);
 
-impl duractor::Sink<Counted> for Sum {
+impl duractor::projection::Sink<Counted> for Sum {
     async fn apply(
         &self,
-        batch: duractor::Batch<Counted>,
-        _: &duractor::Worker,
-    ) -> Result<(), duractor::SinkError> {
+        batch: duractor::projection::Batch<Counted>,
+        _: &duractor::projection::Worker,
+    ) -> Result<(), duractor::projection::SinkError> {
         for Counted::Added { by } in batch.changes.iter().filter_map(|it| it.event()) {
             self.0.fetch_add(*by, SeqCst);
         }
@@ -438,7 +438,8 @@ impl duractor::Sink<Counted> for Sum {
 #[tokio::test(flavor = "multi_thread")]
 async fn client_reads_its_own_write() {
     let (site, sum) = (Site::new(), Sum::default());
-    let spec = duractor::ProjectionSpec::new("sum", EventQuery::of::<Counter>(), sum.clone());
+    let spec =
+        duractor::projection::ProjectionSpec::new("sum", EventQuery::of::<Counter>(), sum.clone());
     let node = Node::clustered(site.node_config(1, &[], 4)).bootstrap(true).register(Counter);
     let node = node.project(spec).start().await.unwrap();
     let client = site.client("web", &[node.cluster().unwrap().address().to_owned()]).await.unwrap();

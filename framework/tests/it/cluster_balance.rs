@@ -1,12 +1,10 @@
 //! Tests of load-based leadership balancing: it converges, and it ignores noise.
 
-use duractor::{
-    cluster::{
-        balance::{Balancer, Rules},
-        placement::place,
-        view::View,
-    },
+use duractor::cluster::{
+    balance::{Balancer, Rules},
     load::ShardLoad,
+    placement::place,
+    view::View,
 };
 
 use crate::{

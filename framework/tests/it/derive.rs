@@ -6,8 +6,11 @@ use std::{
 };
 
 use duractor::{
-    CodecError, Command, Event, Payload, Schema, SchemaError, Upcast, check_schemas, decode_reply,
-    encode_reply,
+    Command, Event, Payload, Schema, SchemaError, Upcast, check_schemas,
+    codec::{
+        CodecError,
+        command::{decode_reply, encode_reply},
+    },
 };
 use proptest::{prelude::*, test_runner::RngSeed};
 use serde::{Deserialize, Serialize};
@@ -519,12 +522,12 @@ struct Reset;
 
 #[test]
 fn commands_decode_from_every_version() {
-    duractor::golden_command(&[
+    duractor::schema::golden_command(&[
         (&Add { by: 2, note: "x".into() }, 3, "017804"),
         (&Add { by: 2, note: "".into() }, 2, "04"),
         (&Add { by: 2, note: "".into() }, 1, "04"),
     ]);
-    duractor::golden_command(&[(&Reset, 1, "")]);
+    duractor::schema::golden_command(&[(&Reset, 1, "")]);
     assert_eq!(
         Add::decode(4, &[]),
         Err(CodecError::UnknownVersion { name: "add".into(), version: 4, newest: 3 })
@@ -542,7 +545,7 @@ fn old_commands_get_defaults_for_newer_fields() {
         express: bool,
     }
     let ship = |express| Ship { to: "a".into(), express };
-    duractor::golden_command(&[
+    duractor::schema::golden_command(&[
         (&ship(true), 3, "010161"),
         (&ship(true), 2, "010161"),
         (&ship(false), 1, "0161"),

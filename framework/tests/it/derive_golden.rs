@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use duractor::{
     Command, Context, Effect, EntitySettings, Event, EventSourced, Handle, Payload, Upcast, golden,
-    golden_command, golden_state,
+    schema::{golden_command, golden_state},
 };
 use serde::{Deserialize, Serialize};
 

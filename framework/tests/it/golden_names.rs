@@ -1,6 +1,6 @@
 //! Tests for the name check of `golden_command`.
 
-use duractor::{Command, golden_command};
+use duractor::{Command, schema::golden_command};
 
 #[derive(Command)]
 #[command(name = "counter:add", reply = ())]

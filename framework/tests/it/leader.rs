@@ -2,7 +2,7 @@
 
 use std::future::pending;
 
-use duractor::{Forward, Leader, LeaderCall, LeaderInfo};
+use duractor::coordination::{Forward, Leader, LeaderCall, LeaderInfo};
 
 use crate::common::{group::SHARDS, *};
 

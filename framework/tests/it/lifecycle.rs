@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use duractor::{Env, Eviction};
+use duractor::{Env, entities::Eviction};
 use duractor_journal::env::{Memory, Offload};
 
 use crate::common::*;

@@ -1,6 +1,6 @@
 //! Tests of locks and semaphores: acquisition order, lease duration, and the effect of shard moves.
 
-use duractor::Session;
+use duractor::coordination::Session;
 use tokio::runtime::Builder;
 
 use crate::common::*;

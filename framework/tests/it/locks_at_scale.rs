@@ -2,7 +2,7 @@
 
 use std::pin::pin;
 
-use duractor::{Barrier, Session};
+use duractor::coordination::{Barrier, Session};
 use futures_util::future::maybe_done;
 use tracing::Subscriber;
 use tracing_subscriber::{Layer, layer, prelude::*};
@@ -162,7 +162,8 @@ async fn handover_cost_does_not_depend_on_the_waiters() {
         let (_, node) = one_shard().await;
         let lock = node.lock("a").unwrap();
         let mut held = lock.acquire().await.unwrap();
-        let wait = |lock: duractor::Lock| tokio::spawn(async move { lock.acquire().await });
+        let wait =
+            |lock: duractor::coordination::Lock| tokio::spawn(async move { lock.acquire().await });
         let mut waiting: Vec<_> = (0..waiters).map(|_| wait(lock.clone())).collect();
         sleep(millis(10)).await;
         let before = handled.load(Relaxed);

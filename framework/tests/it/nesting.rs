@@ -2,7 +2,10 @@
 
 use std::{hint::black_box, mem::ManuallyDrop};
 
-use duractor::{Json, Shape, decode_reply, encode_reply};
+use duractor::{
+    Json, Shape,
+    codec::command::{decode_reply, encode_reply},
+};
 use serde_json::Value;
 
 use crate::common::*;

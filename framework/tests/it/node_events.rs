@@ -1,8 +1,11 @@
 //! The last event about each subject that a group of subscribers passes on ends up true.
 
 use duractor::{
-    ClusterHealth::{self, Degraded, Healthy, Unavailable},
-    NodeEvent, NodeEventKind as Kind,
+    NodeEventKind as Kind,
+    monitoring::{
+        ClusterHealth::{self, Degraded, Healthy, Unavailable},
+        NodeEvent,
+    },
 };
 
 use crate::{cluster_world::*, common::*};

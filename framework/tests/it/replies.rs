@@ -1,6 +1,6 @@
 //! Replies that are large, or that their encoding does not preserve.
 
-use duractor::{decode_reply, encode_reply};
+use duractor::codec::command::{decode_reply, encode_reply};
 
 use crate::common::*;
 

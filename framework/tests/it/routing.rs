@@ -1,6 +1,6 @@
 //! Tests that commands are routed to their entity from any node of a cluster.
 
-use duractor::{PendingWork, Stale};
+use duractor::entities::{PendingWork, Stale};
 
 use crate::common::*;
 

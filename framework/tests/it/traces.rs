@@ -3,8 +3,9 @@
 use std::fmt::Debug;
 
 use duractor::{
-    Metadata, TraceContext, Tracer,
+    Metadata, TraceContext,
     activity::{ActivityError, ActivitySettings, Attempt, Finished},
+    entities::Tracer,
     entity,
     workflow::{Flow, Run, Signal, Start, Workflow},
 };

@@ -1,6 +1,6 @@
 //! Tests of transactions: commands on several entities that are executed atomically.
 
-use duractor::{Transaction, TransactionReplies};
+use duractor::transaction::{Transaction, TransactionReplies};
 
 use crate::common::{
     group::SHARDS,

@@ -3,7 +3,10 @@
 //! `Ok(Points(5))` must not arrive as `Ok(Cents(5))`. Serde does not name such variants, so the
 //! values' `Debug` output is compared too.
 
-use duractor::{Json, decode_reply, encode_reply};
+use duractor::{
+    Json,
+    codec::command::{decode_reply, encode_reply},
+};
 
 use crate::common::*;
 

@@ -24,7 +24,7 @@ use super::{
     types::{Group, RaftLogId, RaftVote, members, to_log_id},
     wire::{Call, Handled, LogEnd, Response},
 };
-use crate::transport::Member;
+use crate::{backoff::Backoff, transport::Member};
 
 /// Maximum backoff between rounds of queries.
 const MAX_BACKOFF: Duration = Duration::from_secs(1);

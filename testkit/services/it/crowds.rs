@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 
-use duractor::{CoordinationError, Guard, Session, SessionOptions};
+use duractor::coordination::{CoordinationError, Guard, Session, SessionOptions};
 use futures_util::future::join_all;
 
 use crate::common::*;

@@ -2,8 +2,7 @@
 //! and which reads it still serves. All times are virtual.
 
 use duractor::{
-    NotReady,
-    cluster::DrainMode,
+    cluster::{DrainMode, NotReady},
     planted::{Planted, plant},
     restore::{RestorePlan, RestoreTarget},
 };

@@ -1,6 +1,6 @@
 //! Readiness of complete nodes with real journal groups.
 
-use duractor::{NotReady, config::Loader};
+use duractor::{cluster::NotReady, config::Loader};
 use duractor_testkit::run_sim;
 
 use crate::{

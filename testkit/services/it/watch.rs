@@ -1,9 +1,11 @@
 //! Watches: live events and states, cursors, slow and idle watchers, and failures of nodes.
 
 use duractor::{
-    Ack, Action, Change, EventQuery, QueryError, Tenant,
     config::TenantsSection,
     monitoring::Value,
+    query::{Action, Change, EventQuery, QueryError},
+    storage::Ack,
+    tenant::Tenant,
     watch::{Watch, WatchCursor},
 };
 use futures_util::{FutureExt, StreamExt, TryStreamExt};
@@ -148,7 +150,7 @@ fn state_is_yielded_at_once_and_after_each_change() {
         let ann = player(&world, 1, "ann");
         let mut watch = ann.watch_state();
         let state = async |watch: &mut Watch<_>| {
-            let found: duractor::PastState<u64> = next(watch).await.unwrap();
+            let found: duractor::query::PastState<u64> = next(watch).await.unwrap();
             (found.state, found.revision.0, found.is_deleted)
         };
         assert_eq!(state(&mut watch).await, (0, 0, false));

@@ -3,8 +3,11 @@
 use std::{cell::Cell, collections::HashSet};
 
 use duractor::{
-    NodeError, RequestId, SchemaFile, SchemaFileError, activity::ActivitySettings, golden_reply,
-    testing::always_replay, workflow::*,
+    NodeError, RequestId, SchemaFile,
+    activity::ActivitySettings,
+    schema::{SchemaFileError, golden_reply},
+    testing::always_replay,
+    workflow::*,
 };
 use duractor_testkit::{
     entity::EntityTestKitBuilder,

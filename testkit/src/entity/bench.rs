@@ -8,7 +8,8 @@ use std::{
 };
 
 use duractor::{
-    Ask, AskError, Command, EntityRef, EventSourced, Handle, Journal, Node, NodeBuilder, Seq,
+    AskError, Command, EntityRef, EventSourced, Handle, Journal, Node, NodeBuilder, Seq,
+    entities::Ask,
     testing::{is_active, register_shared},
 };
 use duractor_journal::EventRecord;

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duractor::{
-    Command, EntityId, Event, EventSourced, Journal, Seq, SnapshotStore,
+    Command, EntityId, Event, EventSourced, Journal, Seq,
     activity::{ActivityError, ActivitySettings, Attempt},
+    storage::SnapshotStore,
     testing::snapshot_image,
 };
 use duractor_journal::{AppendBatch, NewEvent, ShardId, Term};

@@ -5,7 +5,7 @@
 
 use duractor::{
     Command, Event, Schema,
-    command::{decode_reply, encode_reply},
+    codec::command::{decode_reply, encode_reply},
     testing::{is_kept, to_hex},
 };
 use duractor_journal::EventRecord;

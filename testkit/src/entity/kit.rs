@@ -3,7 +3,9 @@
 
 use std::{future::Future, time::Duration};
 
-use duractor::{Ask, Command, EventSourced, Handle, Node, Seq, Timestamp, testing::inspect};
+use duractor::{
+    Command, EventSourced, Handle, Node, Seq, Timestamp, entities::Ask, testing::inspect,
+};
 use duractor_journal::{EntityId, EventRecord};
 use tokio::runtime::Runtime;
 

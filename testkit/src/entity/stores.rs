@@ -11,7 +11,7 @@ use std::{
     sync::Arc,
 };
 
-use duractor::{EntityId, Journal, Seq, SnapshotStore};
+use duractor::{EntityId, Journal, Seq, storage::SnapshotStore};
 use duractor_journal::{
     Ack, AppendBatch, AppendDone, Appended, AtomicAppendCallback, Corruption, Deletions,
     EventRecord, Head, JournalError, Limits, MemoryJournal, Position, RecordChunks, ReplayRange,

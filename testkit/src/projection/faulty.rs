@@ -4,8 +4,9 @@
 use std::{fmt::Display, future::poll_fn, pin::pin, sync::Arc, task::Poll, time::Duration};
 
 use duractor::{
-    BoxError, Chunk, Committed, Deletion, Event, EventSourced, Position, Projection, Resume,
-    ShardId, Singleton,
+    BoxError, Chunk, Event, EventSourced, Projection, Singleton,
+    projection::{Committed, Deletion, Resume},
+    storage::{Position, ShardId},
 };
 use parking_lot::Mutex;
 use tokio::time::sleep;

@@ -3,8 +3,10 @@
 use std::{collections::BTreeMap, marker::PhantomData, ops::Deref};
 
 use duractor::{
-    Batch, BoxError, Chunk, EventSourced, Projection, Resume, ShardId, Singleton, Sink, SinkError,
-    Worker, encryption::KeyUsage,
+    BoxError, Chunk, EventSourced, Projection, Singleton,
+    encryption::KeyUsage,
+    projection::{Batch, Resume, Sink, SinkError, Worker},
+    storage::ShardId,
 };
 use parking_lot::Mutex;
 use tokio::time::sleep;

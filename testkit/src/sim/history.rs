@@ -4,7 +4,8 @@ use std::{fmt::Write, marker::PhantomData, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use duractor::{
-    CodecError, Command, EntitySettings, Event, EventSourced, RequestId,
+    Command, EntitySettings, Event, EventSourced, RequestId,
+    codec::CodecError,
     testing::{self, Decided},
 };
 use duractor_journal::{EntityId, EventRecord, NewEvent, Seq, Timestamp};

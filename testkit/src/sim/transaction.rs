@@ -3,8 +3,10 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use duractor::{
-    AskError, Command, Handle, Node, ReplyKey, RequestId, ShardId, Transaction, TransactionError,
-    TransactionReplies, testing::settings,
+    AskError, Command, Handle, Node, RequestId, TransactionError,
+    storage::ShardId,
+    testing::settings,
+    transaction::{ReplyKey, Transaction, TransactionReplies},
 };
 use tokio::time::{Instant, sleep};
 
@@ -47,7 +49,7 @@ impl SimTransaction {
 }
 
 impl World {
-    /// Runs a [transaction](duractor::Transaction) as an application would: through any running
+    /// Runs a [transaction](duractor::transaction::Transaction) as an application would: through any running
     /// node, retrying with the same request id for up to 20 s until its outcome is known.
     ///
     /// Each attempt calls `parts` to build the transaction again. If all of its entities are on one

@@ -14,11 +14,12 @@ pub(crate) use std::{
 };
 
 pub(crate) use duractor::{
-    CommitStatus, DurableState, NodeId, Payload, Replace, Seq, ShardId, Upcast,
-    cluster::{ClusterError, RejectReason},
+    CommitStatus, DurableState, Payload, Replace, Seq, Upcast,
+    cluster::{ClusterError, NodeId, RejectReason},
     golden,
     prelude::*,
     sometimes,
+    storage::ShardId,
 };
 pub(crate) use duractor_journal::disk::{Disk, DiskFile};
 use duractor_testkit::sim::{Outcome, Passes};

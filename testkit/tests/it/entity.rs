@@ -1,6 +1,6 @@
 //! Tests of the entity test kit on a small, realistic entity: an account with limits.
 
-use duractor::{RequestId, SideEffectContext};
+use duractor::{RequestId, entities::SideEffectContext};
 use duractor_journal::JournalError;
 use duractor_testkit::{
     entity::Fail,
@@ -361,7 +361,7 @@ fn lost_write_has_unknown_outcome() {
     for (fail, cents) in [(Fail::Lost, 0), (Fail::LostAck, 7)] {
         let mut kit = kit();
         kit.fail_next(1, fail);
-        let retry = |ask: duractor::Ask<Account, Deposit>| ask.request_id(request("a"));
+        let retry = |ask: duractor::entities::Ask<Account, Deposit>| ask.request_id(request("a"));
         let ran = kit.run_with(Deposit { cents: 7 }, retry);
         assert_eq!(ran.error().commit_status(), CommitStatus::Unknown);
         assert_eq!(ran.state().cents, cents, "the next recovery produces this state");

@@ -3,7 +3,7 @@
 use std::{cell::Cell, collections::HashSet};
 
 use bytes::Bytes;
-use duractor::{CodecError, Schema};
+use duractor::{Schema, codec::CodecError};
 use duractor_testkit::entity::Check;
 use serde::{Deserializer, Serializer};
 

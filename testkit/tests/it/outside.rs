@@ -1,6 +1,6 @@
 //! Tests with an external system that the application calls and the test inspects.
 
-use duractor::{BoxError, SideEffectContext, Singleton};
+use duractor::{BoxError, Singleton, entities::SideEffectContext};
 use duractor_testkit::{
     run_sim,
     sim::{CallFailed, Endpoint, Fault, Unreliable},

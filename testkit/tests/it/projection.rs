@@ -4,9 +4,12 @@
 use std::sync::MutexGuard;
 
 use duractor::{
-    BoxError, Chunk, Committed, Position, Projection, Resume, Singleton,
-    projection::{Batch, FailurePolicy, ProjectionSpec, Sink, SinkError, Worker},
+    BoxError, Chunk, Projection, Singleton,
+    projection::{
+        Batch, Committed, FailurePolicy, ProjectionSpec, Resume, Sink, SinkError, Worker,
+    },
     query::{Action, Change, EventQuery},
+    storage::Position,
 };
 use duractor_sinks::embedded::{ReadModel, all_rows};
 use duractor_testkit::ProjectionTestKit;

@@ -1,8 +1,8 @@
 //! Skipping weeks of reminder time.
 
 use duractor::{
-    Tenant,
     activity::{ActivitySettings, Attempt, Finished},
+    tenant::Tenant,
 };
 
 use crate::common::*;

@@ -9,7 +9,7 @@ use std::{
 };
 
 use axum::http::{HeaderMap, Uri};
-use duractor::{Command, EntityRef, EventSourced, Outcome, encode_reply, golden};
+use duractor::{Command, EntityRef, EventSourced, Outcome, codec::command::encode_reply, golden};
 use orders::{
     Outside,
     account::{Account, AccountEvent, Deposit, LookAt, Reserve},

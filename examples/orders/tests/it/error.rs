@@ -2,8 +2,10 @@
 
 use axum::{http::header::RETRY_AFTER, response::IntoResponse};
 use duractor::{
-    AskError, CodecError, EntityId, JournalError, NodeId, ShardId,
-    cluster::{ClusterError, RejectReason},
+    AskError, EntityId,
+    cluster::{ClusterError, NodeId, RejectReason},
+    codec::CodecError,
+    storage::{JournalError, ShardId},
 };
 use http_body_util::BodyExt;
 use orders::error::ApiError;

@@ -1,6 +1,6 @@
 //! `GET /events`.
 
-use duractor::Tenant;
+use duractor::tenant::Tenant;
 use tokio::io::Lines;
 
 use crate::prelude::*;

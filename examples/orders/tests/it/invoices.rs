@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use duractor::SessionOptions;
+use duractor::coordination::SessionOptions;
 use orders::invoices::{Book, InvoiceError};
 
 use crate::prelude::*;

@@ -1,7 +1,7 @@
 //! The tenant that a request is about.
 
 use axum::{extract::Query, http::Uri};
-use duractor::{EntityId, Tenant};
+use duractor::{EntityId, tenant::Tenant};
 
 use crate::{
     api::{

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use axum::http::{header::AUTHORIZATION, request::Parts};
-use duractor::{Tenant, config::AdminSection};
+use duractor::{config::AdminSection, tenant::Tenant};
 use serde::Deserialize;
 
 use crate::{

@@ -1,6 +1,6 @@
 //! Types that several routes share.
 
-use duractor::Tenant;
+use duractor::tenant::Tenant;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

@@ -7,7 +7,7 @@
 //! | `GET /schedules` | | [`Schedules`] |
 //! | `GET /transactions` | `limit` | [`Transactions`] |
 
-use duractor::Tenant;
+use duractor::tenant::Tenant;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

@@ -28,7 +28,7 @@
 
 use std::collections::BTreeMap;
 
-use duractor::Tenant;
+use duractor::tenant::Tenant;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;

@@ -1,6 +1,6 @@
 //! Cluster events, as sent by `GET /api/v1/events` and to the webhook.
 
-use duractor::{ClusterHealth, NodeEventKind, Tenant};
+use duractor::{NodeEventKind, monitoring::ClusterHealth, tenant::Tenant};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -83,7 +83,7 @@ pub enum EventType {
 }
 
 impl NodeEvent {
-    pub(crate) fn of(event: &duractor::NodeEvent, cluster: &str) -> Self {
+    pub(crate) fn of(event: &duractor::monitoring::NodeEvent, cluster: &str) -> Self {
         let mut json = Self {
             id: event.id.to_string(),
             event_type: EventType::Unknown,

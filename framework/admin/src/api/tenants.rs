@@ -1,6 +1,6 @@
 //! Tenants.
 
-use duractor::Tenant;
+use duractor::tenant::Tenant;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

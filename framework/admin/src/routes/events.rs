@@ -9,7 +9,7 @@ use axum::{
         sse::{Event, KeepAlive, Sse},
     },
 };
-use duractor::{NodeEventId, NodeEvents};
+use duractor::monitoring::{NodeEventId, NodeEvents};
 use futures_util::{StreamExt, stream};
 use tokio::{sync::OwnedSemaphorePermit, time::timeout};
 

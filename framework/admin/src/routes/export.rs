@@ -11,8 +11,9 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use duractor::{
-    AskError, CommitStatus, Tenant, Timestamp,
+    AskError, CommitStatus, Timestamp,
     export::{Import, ImportBatch, ImportError, ImportStep, Marker, Selection},
+    tenant::Tenant,
 };
 use futures_util::{
     StreamExt,

@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use duractor::{
-    NodeId, ShardId,
-    cluster::{ClusterError, DrainMode, DrainStatus, RejectReason, WhatIf, dry_run::Change},
+    cluster::{
+        ClusterError, DrainMode, DrainStatus, NodeId, RejectReason, WhatIf, dry_run::Change,
+    },
+    storage::ShardId,
 };
 use tokio::time::{sleep, timeout};
 

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use axum::http::StatusCode;
-use duractor::{NotReady, ShardId};
+use duractor::{cluster::NotReady, storage::ShardId};
 
 use crate::{context::Context, routes::prelude::*};
 

@@ -1,6 +1,6 @@
 //! Splitting shards.
 
-use duractor::ShardId;
+use duractor::storage::ShardId;
 
 use crate::{api::SplitAdvice, routes::prelude::*};
 

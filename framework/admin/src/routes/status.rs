@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use duractor::{
-    Member, NotReady, ShardId,
-    cluster::{self, BalanceStatus, Cluster, DrainMode, moves::MovePhase},
+    cluster::{self, BalanceStatus, Cluster, DrainMode, Member, NotReady, moves::MovePhase},
     restore::RestoreTarget,
+    storage::ShardId,
 };
 use duractor_journal::{GroupStatus, ReplicaStats, Role};
 use futures_util::future::join;

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use duractor::{EntityId, JournalError, prelude::*};
+use duractor::{EntityId, prelude::*, storage::JournalError};
 use duractor_journal::{AppendBatch, NewEvent, Term};
 use serde_json::Value;
 

@@ -57,7 +57,7 @@ async fn node_becomes_ready_when_a_missing_component_starts() {
     tokio::time::pause();
     tokio::time::advance(Duration::from_secs(11)).await;
     tokio::time::resume();
-    assert!(matches!(node.readiness(), Err(duractor::NotReady::MissingComponent { .. })));
+    assert!(matches!(node.readiness(), Err(duractor::cluster::NotReady::MissingComponent { .. })));
     Admin::new(config).unwrap().attach(&node);
     assert_eq!(node.readiness(), Ok(()));
     node.shutdown().await;

@@ -1,7 +1,8 @@
 //! The list of runs, their timelines, and their metrics.
 
 use duractor::{
-    EntityRef, JournalError, Seq, ShardId,
+    EntityRef, Seq,
+    storage::{JournalError, ShardId},
     workflow::{Run, Signal, Start},
 };
 use duractor_journal::{

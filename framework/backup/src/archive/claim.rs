@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use duractor::{Lineage, Node};
+use duractor::{Node, cluster::Lineage};
 use duractor_journal::{Seq, ShardId, Term, Timestamp};
 
 use crate::{

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use duractor::{
-    Node, ShardMap,
+    Node,
     erasure::{Erasure, is_erased},
     restore::RestoreTarget,
+    storage::ShardMap,
 };
 use duractor_journal::{
     EntityId, Journal, Position, ReplayRange, Seq, ShardId, check::bytes_of, erasure::register_of,

@@ -81,7 +81,7 @@ impl Erasures {
 #[cfg(test)]
 mod tests {
     use aws_lc_rs::aead::{Aad, Nonce};
-    use duractor::ShardId;
+    use duractor::storage::ShardId;
 
     use super::*;
 

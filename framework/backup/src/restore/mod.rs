@@ -11,7 +11,8 @@ use std::{
 };
 
 use duractor::{
-    BoxError, Lineage,
+    BoxError,
+    cluster::Lineage,
     config::Config,
     erasure::{Erasure, record_all},
     restore::{RestorePlan, RestoreTarget, Restorer},

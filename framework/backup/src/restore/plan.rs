@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use duractor::ShardMap;
+use duractor::storage::ShardMap;
 use duractor_journal::Timestamp;
 use futures_util::{StreamExt, TryStreamExt, stream};
 

@@ -4,9 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use duractor::{
-    AskError, ShardId,
+    AskError,
     erasure::Erasure,
     site::{SiteRole, internal::SiteHooks},
+    storage::ShardId,
 };
 use futures_util::{FutureExt, future::BoxFuture};
 use serde::Serialize;

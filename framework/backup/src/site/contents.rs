@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
-use duractor::{EntityId, Position, ShardId, Timestamp, site::internal::SiteRuntime};
+use duractor::{
+    EntityId, Timestamp,
+    site::internal::SiteRuntime,
+    storage::{Position, ShardId},
+};
 use duractor_journal::follow::Filter;
 use futures_util::{TryStreamExt, future::join};
 use tokio::time::timeout;

@@ -8,12 +8,13 @@ use std::{
 
 use bytes::Bytes;
 use duractor::{
-    BoxError, Node, Position, Seq, ShardId, ShardMap, Timestamp,
+    BoxError, Node, Seq, Timestamp,
     config::SiteSection,
     site::{
         SiteRole,
         internal::{Deletion, PrimaryTerm, SiteRecord, SiteRuntime},
     },
+    storage::{Position, ShardId, ShardMap},
 };
 use futures_util::{
     FutureExt, StreamExt, TryStreamExt,

@@ -1,6 +1,6 @@
 //! The errors of operations on a site.
 
-use duractor::{AskError, JournalError};
+use duractor::{AskError, storage::JournalError};
 use serde::{Deserialize, Serialize};
 
 use crate::error::BackupError;

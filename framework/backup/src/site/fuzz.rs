@@ -42,7 +42,7 @@ fn round_trip<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Option<T> {
 
 #[cfg(test)]
 mod tests {
-    use duractor::ShardMap;
+    use duractor::storage::ShardMap;
     use xxhash_rust::xxh3::xxh3_64_with_seed;
 
     use super::{super::wire::Packed, *};

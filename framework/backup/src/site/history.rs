@@ -1,11 +1,12 @@
 //! Deciding what another site's history of primaries means for this site. This code is pure.
 
 use duractor::{
-    Position, Timestamp,
+    Timestamp,
     site::{
         SiteRole,
         internal::{PrimaryTerm, SiteRecord},
     },
+    storage::Position,
 };
 use serde::{Deserialize, Serialize};
 

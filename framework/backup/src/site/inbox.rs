@@ -7,8 +7,9 @@
 use std::time::Duration;
 
 use duractor::{
-    Seq, ShardId, Timestamp,
+    Seq, Timestamp,
     site::internal::{ShardChanges, SiteStream},
+    storage::ShardId,
 };
 use duractor_journal::{NewEvent, ReplayRange};
 use futures_util::TryStreamExt;

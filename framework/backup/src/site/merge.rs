@@ -8,8 +8,9 @@ use std::{
 
 use bytes::Bytes;
 use duractor::{
-    AskError, EntityId, Position, ShardId,
+    AskError, EntityId,
     site::internal::{MULTI_SITE_TAG, SiteStream, Stamp},
+    storage::{Position, ShardId},
 };
 use duractor_journal::{check::bytes_of, follow::Filter};
 use futures_util::TryStreamExt;

@@ -6,11 +6,12 @@
 use std::{sync::Arc, time::Duration};
 
 use duractor::{
-    Position, Seq,
+    Seq,
     site::{
         SiteRole,
         internal::{PrimaryTerm, SiteRecord},
     },
+    storage::Position,
 };
 use tokio::time::{Instant, sleep, timeout};
 

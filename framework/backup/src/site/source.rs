@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duractor::{
-    Position,
     site::{SiteRole, internal::SiteRuntime},
+    storage::Position,
 };
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;

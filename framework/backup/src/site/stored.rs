@@ -1,6 +1,6 @@
 //! The values that a site stores as JSON in shard 0. Each event of a stream has the whole value.
 
-use duractor::{EntityId, Position, Seq, site::internal::SiteStream};
+use duractor::{EntityId, Seq, site::internal::SiteStream, storage::Position};
 use duractor_journal::{AppendBatch, NewEvent, ReplayRange};
 use futures_util::TryStreamExt;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};

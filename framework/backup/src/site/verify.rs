@@ -5,7 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use duractor::{EntityId, Position, Seq, ShardId, site::internal::SiteRuntime};
+use duractor::{
+    EntityId, Seq,
+    site::internal::SiteRuntime,
+    storage::{Position, ShardId},
+};
 use duractor_journal::{EventRecord, Head, NewEvent, ReplayRange};
 use futures_util::{FutureExt, StreamExt, TryStreamExt, future::BoxFuture, stream};
 use tokio::time::Instant;

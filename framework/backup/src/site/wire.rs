@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duractor::{
-    EntityId, Position, Seq, ShardId, ShardMap, Timestamp,
+    EntityId, Seq, Timestamp,
     erasure::Erasure,
     site::{
         SiteRole,
         internal::{PrimaryTerm, SystemChanges},
     },
+    storage::{Position, ShardId, ShardMap},
 };
 use duractor_journal::id::MAX_SHARDS;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::DeserializeOwned};

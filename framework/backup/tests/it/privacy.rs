@@ -1,9 +1,9 @@
 //! Encrypted backups, and erased entities.
 
 use duractor::{
-    ShardId,
     encryption::{Keyring, MasterKey},
     site::internal::SiteStream,
+    storage::ShardId,
 };
 use duractor_journal::{AppendBatch, NewEvent};
 

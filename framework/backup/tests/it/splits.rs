@@ -1,6 +1,6 @@
 //! Backups of a cluster whose shards are split.
 
-use duractor::{ShardId, link::dev::DevCa};
+use duractor::{link::dev::DevCa, storage::ShardId};
 
 use crate::{
     format::{golden, save},

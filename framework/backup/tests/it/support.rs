@@ -8,9 +8,10 @@ use std::{
 
 use bytes::Bytes;
 use duractor::{
-    Ask, Env,
+    Env,
     config::{BackupSection, Config},
     encryption::Keyring,
+    entities::Ask,
     prelude::*,
 };
 use duractor_backup::{

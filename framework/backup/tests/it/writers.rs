@@ -3,7 +3,8 @@
 use std::time::SystemTime;
 
 use duractor::{
-    Clock, cluster::NodeQuery, config::Config, encryption::Keyring, link::dev::free_addresses,
+    cluster::NodeQuery, config::Config, encryption::Keyring, link::dev::free_addresses,
+    storage::Clock,
 };
 use duractor_backup::{Backup, BackupSetup, BackupStatus, Location};
 

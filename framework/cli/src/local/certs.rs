@@ -10,7 +10,8 @@ use aws_lc_rs::digest::{SHA256, digest};
 use clap::{Args, Subcommand};
 use data_encoding::HEXLOWER;
 use duractor::{
-    Env, NodeId,
+    Env,
+    cluster::NodeId,
     link::dev::{Authority, AuthorityError, Holder},
 };
 use rustls::pki_types::{CertificateDer, pem::PemObject};

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, path::PathBuf};
 
 use clap::Args;
 use data_encoding::HEXLOWER;
-use duractor::{EntityId, ShardId, StoredSchemas, Tenant};
+use duractor::{EntityId, StoredSchemas, storage::ShardId, tenant::Tenant};
 use duractor_journal::{EventRecord, JournalError, LogReader};
 use serde::Serialize;
 use serde_json::Value;
@@ -141,7 +141,7 @@ impl Dump {
 
 fn line<'a>(
     record: &'a EventRecord,
-    map: &duractor::ShardMap,
+    map: &duractor::storage::ShardMap,
     schemas: Option<&StoredSchemas>,
 ) -> Line<'a> {
     let (entity, event) = (&record.entity, &record.event);

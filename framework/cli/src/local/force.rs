@@ -3,10 +3,11 @@
 use std::path::Path;
 
 use duractor::{
-    Env, JournalError,
+    Env,
     cluster::{Cluster, ClusterError},
     config::Config,
     encryption::Keyring,
+    storage::JournalError,
 };
 use serde_json::json;
 

@@ -3,7 +3,7 @@
 use aws_lc_rs::digest::{SHA256, digest};
 use clap::{Args, ValueEnum};
 use data_encoding::HEXLOWER;
-use duractor::Tenant;
+use duractor::tenant::Tenant;
 use serde::Serialize;
 use serde_json::json;
 

@@ -3,7 +3,7 @@
 use std::io::{IsTerminal, stdin};
 
 use clap::{Args, Subcommand, builder::NonEmptyStringValueParser};
-use duractor::Tenant;
+use duractor::tenant::Tenant;
 use duractor_admin::api::{
     Deleted, EntityEvent, EntityEvents, EntityState, EntitySummary, KeyPage, KindSchemas, Kinds,
 };

@@ -10,8 +10,8 @@ use std::{
 use axum::body::Body;
 use clap::Args;
 use duractor::{
-    Tenant,
     export::{MAX_LINE_BYTES, Marker},
+    tenant::Tenant,
 };
 use flate2::{Compression, write::GzEncoder};
 use indicatif::ProgressBar;

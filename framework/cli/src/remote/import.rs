@@ -10,8 +10,8 @@ use std::{
 use axum::body::Bytes;
 use clap::Args;
 use duractor::{
-    Tenant,
     export::{Import, ImportBatch, ImportError, ImportReport, ImportStep},
+    tenant::Tenant,
 };
 use duractor_admin::api::User;
 use flate2::read::MultiGzDecoder;

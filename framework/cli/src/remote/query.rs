@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use duractor::Tenant;
+use duractor::tenant::Tenant;
 use duractor_admin::api::{QueriedEvent, QueryPage};
 use tokio::time::sleep;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Subcommand;
-use duractor::Tenant;
+use duractor::tenant::Tenant;
 use duractor_admin::api::{TenantErased, TenantPurge, Tenants};
 use serde_json::json;
 use tokio::time::{Instant, sleep};

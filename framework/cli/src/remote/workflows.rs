@@ -1,7 +1,7 @@
 //! Listing, showing, restarting and terminating the runs of workflows.
 
 use clap::Subcommand;
-use duractor::Tenant;
+use duractor::tenant::Tenant;
 use duractor_admin::api::{Done, Reason, WorkflowEntry, WorkflowPage, WorkflowTimeline};
 
 use super::{

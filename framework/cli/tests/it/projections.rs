@@ -1,6 +1,9 @@
 //! Operating a projection in a cluster, through a node other than the workers'.
 
-use duractor::{Batch, EventQuery, FailurePolicy, ProjectionSpec, Sink, SinkError, Worker};
+use duractor::{
+    projection::{Batch, FailurePolicy, ProjectionSpec, Sink, SinkError, Worker},
+    query::EventQuery,
+};
 use tokio::time::Instant;
 
 use crate::{prelude::*, support};

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use duractor::SinkError;
+use duractor::projection::SinkError;
 
 /// The reason that a read model cannot answer. Reads never have an effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -11,7 +11,10 @@
 //! Each table, index and total has a *space*. Spaces and shards are big-endian `u16`s, and values
 //! are postcard. Every key ends with the shard that wrote it, so no two workers write the same key.
 
-use duractor::{EntityId, Position, ShardId};
+use duractor::{
+    EntityId,
+    storage::{Position, ShardId},
+};
 use serde::{Deserialize, Serialize};
 
 use super::{

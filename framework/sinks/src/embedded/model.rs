@@ -2,7 +2,7 @@
 
 use std::{ops::Deref, sync::Arc, time::Duration};
 
-use duractor::{SinkError, Tenant};
+use duractor::{projection::SinkError, tenant::Tenant};
 use tokio::time::sleep;
 
 use super::{

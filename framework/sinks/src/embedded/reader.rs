@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use duractor::Tenant;
+use duractor::tenant::Tenant;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep};
 
@@ -46,7 +46,7 @@ impl Versions {
 /// A handle for reading the rows of one tenant. Cheap to clone.
 ///
 /// Reads are local and eventually consistent. To read your own writes, call
-/// [`Projections::wait_for`](duractor::Projections::wait_for) first.
+/// [`Projections::wait_for`](duractor::projection::Projections::wait_for) first.
 #[derive(Clone)]
 pub struct Reader {
     pub(super) versions: Arc<Versions>,

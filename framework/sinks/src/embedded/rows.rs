@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, ops::ControlFlow, sync::Arc};
 
-use duractor::{EntityId, Metadata, Seq, ShardId, SinkError, Timestamp};
+use duractor::{EntityId, Metadata, Seq, Timestamp, projection::SinkError, storage::ShardId};
 use serde::Serialize;
 
 use super::{

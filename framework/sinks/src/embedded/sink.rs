@@ -5,7 +5,11 @@ use std::{
     sync::Arc,
 };
 
-use duractor::{Action, Batch, Change, Resume, Sink, SinkError, Worker, encryption::KeyUsage};
+use duractor::{
+    encryption::KeyUsage,
+    projection::{Batch, Resume, Sink, SinkError, Worker},
+    query::{Action, Change},
+};
 use parking_lot::Mutex;
 
 use super::{

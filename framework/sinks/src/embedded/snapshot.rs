@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use duractor::ShardId;
+use duractor::storage::ShardId;
 use duractor_snapshot::redb_file::RedbFile;
 use redb::{Database, ReadOnlyTable, ReadableDatabase, ReadableTable, TableDefinition};
 

@@ -2,7 +2,10 @@
 
 use std::{mem, sync::Arc};
 
-use duractor::{Position, ShardId, ShardMap, Worker};
+use duractor::{
+    projection::Worker,
+    storage::{Position, ShardId, ShardMap},
+};
 
 use super::{
     error::{ReadError, Result},

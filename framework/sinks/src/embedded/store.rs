@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use duractor::{Env, Worker, encryption::KeyUsage};
+use duractor::{Env, encryption::KeyUsage, projection::Worker};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::{OwnedMutexGuard, Semaphore},

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use duractor::Tenant;
+use duractor::tenant::Tenant;
 
 use super::{
     error::Result,

@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use duractor::{ShardId, encryption::Keyring};
+use duractor::{encryption::Keyring, storage::ShardId};
 use duractor_journal::disk::DiskLock;
 use duractor_snapshot::redb_file::{OpenError, RedbFile};
 use tokio::time::Instant;

@@ -2,7 +2,7 @@
 
 use std::{error::Error, io, iter::successors};
 
-use duractor::{BoxError, SinkError};
+use duractor::{BoxError, projection::SinkError};
 
 /// The prefixes of the SQLSTATE codes that no event can cause.
 const UNAVAILABLE: [&str; 17] = [

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use deadpool_postgres::ClientWrapper;
-use duractor::{BoxError, Change, SinkError};
+use duractor::{BoxError, projection::SinkError, query::Change};
 use parking_lot::Mutex;
 use tokio_postgres::{Client, Error, Row, types::ToSql};
 

@@ -1,6 +1,6 @@
 //! The names of a version's objects, and creating and clearing its tables.
 
-use duractor::{SinkError, Worker};
+use duractor::projection::{SinkError, Worker};
 use tokio_postgres::{Client, types::Type};
 
 use super::{error::unavailable, session::CURRENT_SHARD};

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use deadpool_postgres::{Object, Pool, PoolError};
-use duractor::{ShardId, SinkError};
+use duractor::{projection::SinkError, storage::ShardId};
 use futures_util::future::try_join;
 use tokio::time::timeout;
 use tokio_postgres::{

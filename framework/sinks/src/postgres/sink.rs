@@ -9,7 +9,10 @@ use std::{
     time::Duration,
 };
 
-use duractor::{Batch, Position, Resume, Sink, SinkError, Worker};
+use duractor::{
+    projection::{Batch, Resume, Sink, SinkError, Worker},
+    storage::Position,
+};
 use futures_util::future::{join, try_join};
 use tokio_postgres::{
     Client,

@@ -1,6 +1,6 @@
 //! The views through which readers see the active version.
 
-use duractor::SinkError;
+use duractor::projection::SinkError;
 use tokio_postgres::{Client, error::SqlState, types::Type};
 
 use super::{

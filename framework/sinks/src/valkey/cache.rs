@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, marker::PhantomData, sync::Arc, time::Duration};
 
-use duractor::{EventSourced, ShardId, Tenant};
+use duractor::{EventSourced, storage::ShardId, tenant::Tenant};
 use parking_lot::Mutex;
 use redis::cmd;
 
@@ -12,7 +12,7 @@ use super::{
     server::{CacheError, Valkey},
 };
 
-/// The states of the entities of kind `E`, as JSON. It is both the [`Sink`](duractor::Sink) that
+/// The states of the entities of kind `E`, as JSON. It is both the [`Sink`](duractor::projection::Sink) that
 /// keeps them up to date and the handle that reads them. Create it with [`Valkey::cache`].
 ///
 /// An entry is always a state that its entity really had. It can be missing, for example after an

@@ -1,6 +1,10 @@
 //! Computing an entity's next entry from the cached one.
 
-use duractor::{Action, Change, Event, EventSourced, Seq, site::EventOrigin};
+use duractor::{
+    Event, EventSourced, Seq,
+    query::{Action, Change},
+    site::EventOrigin,
+};
 
 /// An entity's state after a sequence number. `None` stands for a deleted or erased entity.
 pub(super) type Entry<S> = (Seq, Option<S>);

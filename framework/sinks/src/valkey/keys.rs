@@ -3,7 +3,7 @@
 //! The name and the tenant are percent-encoded, so they contain no separator and no wildcard. The
 //! entity's key comes last, and so needs no encoding.
 
-use duractor::{EntityId, ShardId};
+use duractor::{EntityId, storage::ShardId};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 /// Builds the keys of one cache.

@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
-use duractor::SinkError;
+use duractor::projection::SinkError;
 use redis::{
     Client, ClientTlsConfig, Cmd, ConnectionInfo, FromRedisValue, RedisResult, ScriptInvocation,
     TlsCertificates, aio::MultiplexedConnection,

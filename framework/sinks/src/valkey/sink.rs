@@ -3,8 +3,11 @@
 use std::collections::BTreeMap;
 
 use duractor::{
-    Action, AskError, Batch, Change, EntityId, EventQuery, EventSourced, Position, ProjectionSpec,
-    QueryError, Resume, Seq, Sink, SinkError, Tenant, Worker,
+    AskError, EntityId, EventSourced, Seq,
+    projection::{Batch, ProjectionSpec, Resume, Sink, SinkError, Worker},
+    query::{Action, Change, EventQuery, QueryError},
+    storage::Position,
+    tenant::Tenant,
 };
 use futures_util::future::try_join_all;
 use redis::{ScriptInvocation, cmd};

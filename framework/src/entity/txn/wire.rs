@@ -93,7 +93,7 @@ pub(crate) struct Decide {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{encode_reply, golden_command};
+    use crate::{codec::command::encode_reply, schema::golden_command};
 
     /// Nodes of different releases exchange these bytes, so they must never change.
     #[test]

@@ -21,7 +21,7 @@ use crate::{
 
 impl NodeBuilder {
     /// Starts the node although a type's shape differs incompatibly from the recorded one.
-    /// `fingerprint` is the number in the [error](crate::SchemaConflict), and covers only that
+    /// `fingerprint` is the number in the [error](crate::schema::SchemaConflict), and covers only that
     /// shape of that type.
     ///
     /// Stored data is then read with the new shape, **unchecked**. Use this only if both shapes

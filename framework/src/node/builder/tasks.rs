@@ -114,8 +114,8 @@ impl NodeBuilder {
     /// again from the beginning, and a completed one is not. Before a shutdown or a planned move,
     /// it gets the same grace period as a [`singleton`](Self::singleton). If it then stops early,
     /// it must return an error, because `Ok` marks it as complete and it is never run again.
-    /// Deduplicate its external effects with [`Occurrence::id`](crate::Occurrence::id), which is
-    /// the same in every run, and fence them with [`Occurrence::token`](crate::Occurrence::token).
+    /// Deduplicate its external effects with [`Occurrence::id`](crate::coordination::Occurrence::id), which is
+    /// the same in every run, and fence them with [`Occurrence::token`](crate::coordination::Occurrence::token).
     ///
     /// Occurrences of one schedule run sequentially. Of those that become due while one is running,
     /// only the latest runs next. An occurrence that fails or panics is retried after 100 ms,
@@ -130,7 +130,7 @@ impl NodeBuilder {
     /// # Examples
     ///
     /// ```
-    /// # use duractor::{Node, Occurrence};
+    /// # use duractor::{Node, coordination::Occurrence};
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let dir = tempfile::tempdir()?;
@@ -249,14 +249,14 @@ impl NodeBuilder {
     }
 
     /// Registers a handler that only the cluster leader runs. Any node can call it with
-    /// [`Leader::forward`](crate::Leader::forward), and the leader also with
-    /// [`Leader::call`](crate::Leader::call). Register it on every node. If the node loses
+    /// [`Leader::forward`](crate::coordination::Leader::forward), and the leader also with
+    /// [`Leader::call`](crate::coordination::Leader::call). Register it on every node. If the node loses
     /// leadership, a running handler is dropped at its next `await`.
     ///
     /// # Examples
     ///
     /// ```
-    /// # use duractor::{Command, Node, Leadership};
+    /// # use duractor::{Command, Node, coordination::Leadership};
     /// # use std::time::Duration;
     /// #[derive(Command)]
     /// #[command(reply = u64)]

@@ -21,7 +21,7 @@ use crate::{
 
 impl Client {
     /// Waits until readers of a projection see the writes of a token, like
-    /// [`Projections::wait_for`](crate::Projections::wait_for).
+    /// [`Projections::wait_for`](crate::projection::Projections::wait_for).
     ///
     /// # Errors
     ///
@@ -39,7 +39,7 @@ impl Client {
 
 impl<E: Handle<C>, C: Command> ClientAsk<E, C> {
     /// Sends the command, and returns its reply with a token, like
-    /// [`Ask::with_token`](crate::Ask::with_token).
+    /// [`Ask::with_token`](crate::entities::Ask::with_token).
     ///
     /// # Errors
     ///

@@ -67,7 +67,7 @@ impl Client {
     }
 }
 
-/// A client's [`Transaction`](crate::Transaction), with the same guarantees and limits. Created by
+/// A client's [`Transaction`](crate::transaction::Transaction), with the same guarantees and limits. Created by
 /// [`Client::transaction`].
 ///
 /// The node that runs the first command's entity drives the transaction. Once that node has
@@ -94,7 +94,7 @@ impl ClientTransaction {
     }
 
     /// Makes the transaction safe to retry, like
-    /// [`Transaction::request_id`](crate::Transaction::request_id).
+    /// [`Transaction::request_id`](crate::transaction::Transaction::request_id).
     ///
     /// The client then retries through another node if the driver is lost. Do not set an id if an
     /// entity's [`dedup_count`](crate::EntitySettings::dedup_count) is 0.
@@ -103,7 +103,7 @@ impl ClientTransaction {
         self
     }
 
-    /// Attaches metadata to every command. See [`Ask::metadata`](crate::Ask::metadata).
+    /// Attaches metadata to every command. See [`Ask::metadata`](crate::entities::Ask::metadata).
     pub fn metadata(mut self, metadata: Metadata) -> Self {
         self.plan.metadata = metadata;
         self
@@ -127,7 +127,7 @@ impl ClientTransaction {
     ///
     /// # Errors
     ///
-    /// The same as for [`Transaction::run`](crate::Transaction::run). If the driver is lost and the
+    /// The same as for [`Transaction::run`](crate::transaction::Transaction::run). If the driver is lost and the
     /// transaction has no request id, the error is [`TransactionError::OutcomeUnknown`].
     pub async fn run(self) -> Result<TransactionReplies, TransactionError> {
         if let Some((entity, error)) = self.plan.invalid {

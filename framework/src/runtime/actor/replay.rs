@@ -122,7 +122,7 @@ pub(super) fn take(
             take_request(core, record, settings);
             return Ok(());
         }
-        Ok(Err::<(), crate::CodecError>(error)) => error.to_string(),
+        Ok(Err::<(), crate::codec::CodecError>(error)) => error.to_string(),
         Err(panic) => format!("`apply` panicked: {}", panic_text(panic.as_ref())),
     };
     Err(Halt::Quarantine(format!("event {seq}: {reason}")))

@@ -56,14 +56,14 @@ impl Semaphore {
     }
 
     /// Acquires `permits` permits, all or none, waiting for at most `timeout`. Otherwise behaves
-    /// like [`Lock::try_acquire`](crate::Lock::try_acquire), including when the future is dropped.
+    /// like [`Lock::try_acquire`](crate::coordination::Lock::try_acquire), including when the future is dropped.
     ///
     /// # Errors
     ///
     /// - [`CoordinationError::Invalid`] if `permits` is zero or exceeds the semaphore's size.
     /// - [`CoordinationError::Timeout`] if the permits did not become available in time.
     /// - [`CoordinationError::OtherSize`] if the semaphore is in use with a different size.
-    /// - The other errors of [`Lock::try_acquire`](crate::Lock::try_acquire), except that deadlocks
+    /// - The other errors of [`Lock::try_acquire`](crate::coordination::Lock::try_acquire), except that deadlocks
     ///   are not detected.
     ///
     /// No error leaves permits held.

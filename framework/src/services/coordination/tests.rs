@@ -5,7 +5,7 @@ use super::{
     leases::{End, Renew},
     permits::{Acquire, Blocked, Changed, Inspect, Release, Sweep, Table},
 };
-use crate::{Command, EventSourced, golden, golden_command};
+use crate::{Command, EventSourced, golden, schema::golden_command};
 
 const SESSION: u128 = (1 << 64) + 2;
 const NODE: u64 = (2 << 32) + 1;

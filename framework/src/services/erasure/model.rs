@@ -28,7 +28,7 @@ pub struct ErasureStatus {
     pub waiting_for: Option<String>,
     /// The projections that may not have been told. Erase the entity from their read models by hand.
     /// A version that no longer runs is listed as `NAME (version N)`, unless it was
-    /// [forgotten](crate::Projections::forget).
+    /// [forgotten](crate::projection::Projections::forget).
     pub missed_projections: Vec<String>,
 }
 

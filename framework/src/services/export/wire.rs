@@ -224,7 +224,7 @@ pub(super) async fn ask(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::golden_command;
+    use crate::schema::golden_command;
 
     /// Nodes of different releases exchange these bytes, so they must never change.
     #[test]

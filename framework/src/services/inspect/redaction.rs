@@ -51,7 +51,7 @@ pub fn redact(reason: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{AskError, CodecError, EntityId};
+    use crate::{AskError, EntityId, codec::CodecError};
 
     #[test]
     fn text_from_the_application_is_removed() {

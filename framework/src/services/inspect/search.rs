@@ -61,7 +61,7 @@ pub struct SearchPage {
     pub cursor: EventCursor,
     /// Whether the next page may have events that are already committed.
     pub has_more: bool,
-    /// Whether events after the search's cursor [may be deleted](crate::Events::has_gap).
+    /// Whether events after the search's cursor [may be deleted](crate::query::Events::has_gap).
     pub has_gap: bool,
 }
 

@@ -13,7 +13,7 @@ use crate::{
 /// kind of entity. Register it with [`NodeBuilder::projection`](crate::NodeBuilder::projection).
 ///
 /// For several kinds, versions, dead letters or a ready-made read model, use a
-/// [`ProjectionSpec`](crate::ProjectionSpec) instead.
+/// [`ProjectionSpec`](crate::projection::ProjectionSpec) instead.
 ///
 /// A projection receives only committed events, starting with the first, and receives each entity's
 /// events in order. Different shards are projected concurrently, and in a cluster on different
@@ -155,7 +155,7 @@ pub trait Projection: Send + Sync + 'static {
     ///
     /// After a restore or `force_new_cluster`, the read model may reflect events that no longer
     /// exist. This method is therefore called once for each shard in a new
-    /// [lineage](Singleton::lineage), and after an operator's [reset](crate::Projections::reset).
+    /// [lineage](Singleton::lineage), and after an operator's [reset](crate::projection::Projections::reset).
     /// All of the shard's events are then delivered again. If
     /// [`resume`](Self::resume) still returns a position afterwards, the worker fails.
     ///

@@ -147,7 +147,7 @@ pub(super) async fn control(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{golden, golden_command};
+    use crate::{golden, schema::golden_command};
 
     #[test]
     fn encodings_are_stable() {

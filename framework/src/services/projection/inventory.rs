@@ -172,7 +172,7 @@ impl Inventory {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{golden, golden_command};
+    use crate::{golden, schema::golden_command};
 
     #[test]
     fn encodings_are_stable() {

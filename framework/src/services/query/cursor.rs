@@ -16,7 +16,7 @@ use super::error::QueryError;
 /// The longest text that is parsed. A cursor for the most shards has about half of it.
 const MAX_TEXT_BYTES: usize = 64 << 10;
 
-/// How far a stream of [`Events`](crate::Events) has come. Any node or client of the same cluster
+/// How far a stream of [`Events`](crate::query::Events) has come. Any node or client of the same cluster
 /// can resume from it.
 ///
 /// `Display`, `FromStr` and serde all use one string, which is safe in a URL. The default is the
@@ -70,7 +70,7 @@ impl EventCursor {
             && marks.iter().zip(ends).all(|(it, end)| it.complete() >= end.complete())
     }
 
-    /// Returns the number of the cursor's [lineage](crate::Lineage), or `None` if its stream had
+    /// Returns the number of the cursor's [lineage](crate::cluster::Lineage), or `None` if its stream had
     /// not started.
     #[must_use]
     pub fn lineage(&self) -> Option<u64> {

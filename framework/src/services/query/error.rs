@@ -8,11 +8,11 @@ use crate::{codec::CodecError, entity::error::AskError};
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum QueryError {
-    /// The text is not an [`EventCursor`](crate::EventCursor) or a
+    /// The text is not an [`EventCursor`](crate::query::EventCursor) or a
     /// [`WatchCursor`](crate::watch::WatchCursor).
     #[error("invalid cursor: it is damaged or incomplete, or did not come from an event query")]
     InvalidCursor,
-    /// The cursor is from another [lineage](crate::Lineage), whose positions mean nothing in this
+    /// The cursor is from another [lineage](crate::cluster::Lineage), whose positions mean nothing in this
     /// one. Discard what was built from the events, and start from the beginning.
     #[error(
         "the cursor is from lineage {cursor}, but the data has lineage {current} because of a \

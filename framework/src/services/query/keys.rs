@@ -157,7 +157,7 @@ pub(super) async fn inbound(inbound: Inbound<Keys>) -> Result<Found, AskError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{encode_reply, golden_command};
+    use crate::{codec::command::encode_reply, schema::golden_command};
 
     fn id(kind: &str, key: &str) -> EntityId {
         EntityId::new(kind, key).expect("valid")

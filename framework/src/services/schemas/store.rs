@@ -160,7 +160,7 @@ mod tests {
             Shape,
             catalog::{Key, Subject},
         },
-        golden_command,
+        schema::golden_command,
     };
 
     #[test]

@@ -159,8 +159,9 @@ mod tests {
 
     use super::*;
     use crate::{
-        codec::write_state,
-        encode_reply, golden, golden_command,
+        codec::{command::encode_reply, write_state},
+        golden,
+        schema::golden_command,
         services::store::{
             event::{ChunkEvent, StoreEvent},
             state::KeyState,

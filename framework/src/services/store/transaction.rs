@@ -28,7 +28,7 @@ use crate::{
 ///
 /// The writes may come from different stores of the same cluster and tenant. Their conditions
 /// apply, but not their other options. It has the guarantees of a
-/// [`Transaction`](crate::Transaction), and is retried through failovers until its timeout.
+/// [`Transaction`](crate::transaction::Transaction), and is retried through failovers until its timeout.
 #[must_use = "nothing is written until the transaction is committed"]
 pub struct StoreTransaction {
     scope: Arc<Scope>,
@@ -49,7 +49,7 @@ impl StoreTransaction {
     }
 
     /// Sets the request id, instead of a generated one. See
-    /// [`Transaction::request_id`](crate::Transaction::request_id).
+    /// [`Transaction::request_id`](crate::transaction::Transaction::request_id).
     pub fn request_id(mut self, id: RequestId) -> Self {
         self.plan.request_id = Some(id);
         self
@@ -61,7 +61,7 @@ impl StoreTransaction {
         self
     }
 
-    /// Attaches metadata to every write. See [`Ask::metadata`](crate::Ask::metadata).
+    /// Attaches metadata to every write. See [`Ask::metadata`](crate::entities::Ask::metadata).
     pub fn metadata(mut self, metadata: Metadata) -> Self {
         self.plan.metadata = metadata;
         self

@@ -82,7 +82,7 @@ impl<R> StoreWrite<R> {
 
     /// Sets the request id, instead of a generated one. Repeating the write with the same id, even
     /// from another process, returns the original result and changes nothing. See
-    /// [`Ask::request_id`](crate::Ask::request_id).
+    /// [`Ask::request_id`](crate::entities::Ask::request_id).
     pub fn request_id(mut self, id: RequestId) -> Self {
         self.write.options.request_id = Some(id);
         self
@@ -94,13 +94,13 @@ impl<R> StoreWrite<R> {
         self
     }
 
-    /// Sets when the write is acknowledged. See [`Ask::ack`](crate::Ask::ack).
+    /// Sets when the write is acknowledged. See [`Ask::ack`](crate::entities::Ask::ack).
     pub fn ack(mut self, ack: Ack) -> Self {
         self.write.options.ack = ack;
         self
     }
 
-    /// Attaches metadata to the write's event. See [`Ask::metadata`](crate::Ask::metadata).
+    /// Attaches metadata to the write's event. See [`Ask::metadata`](crate::entities::Ask::metadata).
     pub fn metadata(mut self, metadata: Metadata) -> Self {
         self.write.options.metadata = metadata;
         self

@@ -23,7 +23,7 @@ pub enum TransactionError {
     /// was executed, and the transaction can be retried.
     ///
     /// Returned only if the transaction ran out of time or [retries are
-    /// disabled](crate::Transaction::without_retries).
+    /// disabled](crate::transaction::Transaction::without_retries).
     #[error("{entity} is locked by another transaction")]
     Conflict {
         /// The locked entity.
@@ -49,7 +49,7 @@ pub enum TransactionError {
     },
     /// It is not known, or not yet known, whether the transaction committed.
     ///
-    /// If it has a [`request_id`](crate::Transaction::request_id), run it again with the same ID.
+    /// If it has a [`request_id`](crate::transaction::Transaction::request_id), run it again with the same ID.
     /// That run either returns the original result or executes the transaction.
     #[error("transaction outcome is unknown: {error}")]
     OutcomeUnknown {
@@ -83,7 +83,7 @@ impl TransactionError {
     /// Returns whether the transaction may have taken effect.
     ///
     /// [`CommitStatus::None`] means that no part of it has taken effect or ever will. With a
-    /// [`request_id`](crate::Transaction::request_id), this covers only finished runs; another run
+    /// [`request_id`](crate::transaction::Transaction::request_id), this covers only finished runs; another run
     /// that is still in progress may yet commit.
     #[must_use]
     pub fn commit_status(&self) -> CommitStatus {

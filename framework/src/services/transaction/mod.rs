@@ -221,7 +221,7 @@ impl Transaction {
         self
     }
 
-    /// Attaches metadata to every command. See [`Ask::metadata`](crate::Ask::metadata).
+    /// Attaches metadata to every command. See [`Ask::metadata`](crate::entities::Ask::metadata).
     pub fn metadata(mut self, metadata: Metadata) -> Self {
         self.plan.metadata = metadata;
         self

@@ -227,7 +227,7 @@ pub(crate) fn inbound(shared: Arc<NodeContext>, inbound: InboundCommand) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::golden_command;
+    use crate::schema::golden_command;
 
     /// Clients and nodes of different releases exchange these bytes, so they must never change.
     #[test]

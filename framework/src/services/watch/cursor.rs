@@ -14,7 +14,7 @@ use crate::services::query::error::QueryError;
 ///
 /// `Display` and `FromStr` use a short string, which is safe in a URL or an HTTP header. A [`Seq`]
 /// converts into a cursor, and its number parses as one. Such a cursor has no
-/// [lineage](crate::Lineage), so it cannot tell whether a restore has replaced the events before it.
+/// [lineage](crate::cluster::Lineage), so it cannot tell whether a restore has replaced the events before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WatchCursor {
     pub(super) lineage: Option<u64>,

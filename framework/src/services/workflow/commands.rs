@@ -45,7 +45,7 @@ impl<W: Workflow> Command for Start<W> {
 /// Sends a signal to a workflow, which keeps it until its function [awaits](super::Flow::signal)
 /// it. The signal may arrive before the start. Replies `false` if the workflow has ended.
 ///
-/// Each command is another signal, so give it a [request id](crate::Ask::request_id) to retry it.
+/// Each command is another signal, so give it a [request id](crate::entities::Ask::request_id) to retry it.
 #[derive(Debug, Clone)]
 pub struct Signal<S>(pub S);
 

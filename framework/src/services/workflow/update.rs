@@ -28,7 +28,7 @@ use crate::{
 /// of the workflow's [signals](super::Workflow::Signals) can be sent in this way.
 ///
 /// The update stays with the run if the caller stops waiting. A retry with the same
-/// [request id](crate::Ask::request_id) is not another update, and gets the same reply.
+/// [request id](crate::entities::Ask::request_id) is not another update, and gets the same reply.
 #[derive(Debug, Clone)]
 pub struct Update<S>(pub S);
 

@@ -280,7 +280,7 @@ impl Router {
     }
 
     /// Sends a command to an entity on another node and waits for the result. The reply is encoded
-    /// by [`encode_reply`](crate::encode_reply). With `pass_on`, that node relays the command to
+    /// by [`encode_reply`](crate::codec::command::encode_reply). With `pass_on`, that node relays the command to
     /// the shard's leader unless it is the leader itself.
     async fn ask(
         self: &Arc<Self>,

@@ -134,7 +134,7 @@ mod tests {
             router.ask(PEER, &outgoing, pass_on, None, until).await.expect_err("unknown");
         }
         // These wire names must never change.
-        let mut received = link.received.lock().expect("lock").clone();
+        let mut received = link.received.lock().clone();
         assert_eq!(received, ["duractor.pass-on:Pay", "Pay"]);
         assert!(unmark(&mut received[0]) && !unmark(&mut received[1]));
         assert_eq!(received, ["Pay", "Pay"]);

@@ -17,24 +17,30 @@ pub(crate) use std::{
 
 pub(crate) use bytes::Bytes;
 pub(crate) use duractor::{
-    Ack, AskError, BoxError, Chunk, Client, Clock, CodecError, Command, CommitStatus, Context,
-    CoordinationError, DurableState, Effect, EntityId, EntityRef, EntitySettings, Env, Event,
-    EventQuery, EventSourced, Guard, Handle, Journal, JournalError, LeaderError, Leadership,
-    Member, Node, NodeBuilder, NodeError, NodeId, NotReady, Occurrence, Outcome, Persist, Position,
-    Projection, ProjectionError, Replace, RequestId, Resume, Seq, SessionOptions, ShardId,
-    SideEffectContext, Singleton, SnapshotStore, Tenant, Timestamp, TransactionError,
+    AskError, BoxError, Chunk, Client, Command, CommitStatus, Context, DurableState, Effect,
+    EntityId, EntityRef, EntitySettings, Env, Event, EventSourced, Handle, Journal, Node,
+    NodeBuilder, NodeError, Outcome, Persist, Projection, Replace, RequestId, Seq, Singleton,
+    Timestamp, TransactionError,
     cluster::{
-        Affinity, Cluster, ClusterComponents, ClusterError, ClusterState, DrainMode, RejectReason,
-        WhatIf, connect::Connect, discovery::Fixed, event::ClusterEvent,
+        Affinity, Cluster, ClusterComponents, ClusterError, ClusterState, DrainMode, Member,
+        NodeId, NotReady, RejectReason, WhatIf, connect::Connect, discovery::Fixed,
+        event::ClusterEvent,
     },
+    codec::CodecError,
     config::{Config, Loader},
+    coordination::{CoordinationError, Guard, LeaderError, Leadership, Occurrence, SessionOptions},
+    entities::SideEffectContext,
     export::{Import, ImportError, Selection},
     link::{
         LinkConfig, Links, Membership, TlsFiles,
         dev::{DevCa, free_addresses},
     },
+    projection::{ProjectionError, Resume},
+    query::EventQuery,
     restore::{RestoreError, RestorePlan, RestoreTarget, Restorer},
+    storage::{Ack, Clock, JournalError, Position, ShardId, SnapshotStore},
     store::{CacheOptions, Storable, Store, StoreError},
+    tenant::Tenant,
 };
 pub(crate) use duractor_journal::{
     AppendBatch, AppendDone, AtomicAppendCallback, Corruption, Deletions, EventRecord, Head,

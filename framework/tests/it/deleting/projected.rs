@@ -1,6 +1,6 @@
 //! Deletions as projections see them.
 
-use duractor::Deletion;
+use duractor::projection::Deletion;
 
 use super::*;
 

@@ -4,7 +4,7 @@ mod clusters;
 mod standalone;
 mod target;
 
-use duractor::Lineage;
+use duractor::cluster::Lineage;
 
 use crate::common::*;
 

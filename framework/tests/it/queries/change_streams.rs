@@ -1,6 +1,6 @@
 //! Queries of durable-state entities, whose superseded states are deleted.
 
-use duractor::Replaced;
+use duractor::entities::Replaced;
 
 use super::*;
 

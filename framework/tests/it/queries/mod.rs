@@ -6,7 +6,10 @@ mod idle;
 mod past;
 mod wrapper;
 
-use duractor::{Action, Change, EventCursor, Events, QueryError, Schema, Update};
+use duractor::{
+    Schema,
+    query::{Action, Change, EventCursor, Events, QueryError, Update},
+};
 
 use crate::common::*;
 

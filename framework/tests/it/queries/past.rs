@@ -1,6 +1,6 @@
 //! States as of a sequence number or a time.
 
-use duractor::AsOf;
+use duractor::query::AsOf;
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! Parking events, and retrying or discarding them.
 
-use duractor::FailurePolicy;
+use duractor::projection::FailurePolicy;
 
 use super::*;
 

@@ -7,7 +7,7 @@ mod retired;
 mod skips;
 mod versions;
 
-use duractor::{
+use duractor::projection::{
     Batch, ConsistencyToken, ProjectionSpec, ProjectionStatus, Sink, SinkError, Worker,
 };
 

@@ -1,8 +1,8 @@
 //! Parked events stay live until some version has handled them.
 
 use duractor::{
-    FailurePolicy,
     planted::{Planted, plant},
+    projection::FailurePolicy,
 };
 
 use super::*;

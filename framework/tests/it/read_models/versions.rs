@@ -1,6 +1,6 @@
 //! Rebuilding a read model as a new version.
 
-use duractor::ProjectionPhase::{Active, Building, Retired};
+use duractor::projection::ProjectionPhase::{Active, Building, Retired};
 
 use super::*;
 

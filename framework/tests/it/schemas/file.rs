@@ -1,6 +1,6 @@
 //! The file of shapes that applications commit.
 
-use duractor::{SchemaFile, SchemaFileError};
+use duractor::{SchemaFile, schema::SchemaFileError};
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! Rendering of stored data without the application's code.
 
-use duractor::{RenderError, StoredSchemas};
+use duractor::{StoredSchemas, schema::RenderError};
 use serde_json::json;
 
 use super::{messages::awkward, *};

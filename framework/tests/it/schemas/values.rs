@@ -83,7 +83,7 @@ self_describing!(untagged, json_untagged, Id = Id::Number(2);
 self_describing!(tagged, json_tagged, Pay = Pay::Card { last: 2 };
     #[serde(tag = "type")] enum Pay { #[default] Cash, Card { last: u8 } });
 event_of!(with_json, Price = Price { of: "4.50".parse().unwrap() };
-    struct Price { #[serde(with = "duractor::json")] of: rust_decimal::Decimal });
+    struct Price { #[serde(with = "duractor::codec::json")] of: rust_decimal::Decimal });
 event_of!(ambiguous, Json<Id> = Json(Id::Order(2));
     #[serde(untagged)] enum Id { #[default] None, User(u8), Order(u8) });
 

@@ -5,7 +5,7 @@ mod cluster;
 mod large;
 mod sending;
 
-use duractor::{Action, store::StoreEvent};
+use duractor::{query::Action, store::StoreEvent};
 
 use crate::common::*;
 

@@ -51,7 +51,7 @@ async fn missing_voter_delays_only_commands_that_wait_for_all() {
     }
 }
 
-fn additions(node: &Node, count: i64) -> duractor::AskBatch<i64> {
+fn additions(node: &Node, count: i64) -> duractor::entities::AskBatch<i64> {
     node.ask_all((0..count).map(|n| account(node, &(n % 5).to_string()).ask(Add { by: n })))
 }
 

@@ -3,8 +3,9 @@
 use std::{path::Path, time::Duration};
 
 use duractor::{
-    JournalError, Node, NodeError,
+    Node, NodeError,
     cluster::{Cluster, ClusterComponents, ClusterError},
+    storage::JournalError,
 };
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};

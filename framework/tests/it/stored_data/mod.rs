@@ -21,7 +21,7 @@ use std::{
     time::Duration,
 };
 
-use duractor::{AskError, CoordinationError, Node, Seq, cluster::Cluster};
+use duractor::{AskError, Node, Seq, cluster::Cluster, coordination::CoordinationError};
 use futures_util::future::join_all;
 use tempfile::TempDir;
 use tokio::{

@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use duractor::{Node, ShardId, cluster::Cluster};
+use duractor::{Node, cluster::Cluster, storage::ShardId};
 use futures_util::future::join_all;
 
 use super::{

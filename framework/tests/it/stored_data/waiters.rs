@@ -72,7 +72,7 @@ async fn start(root: &Path, clears: bool) -> Node {
     node.start().await.unwrap()
 }
 
-fn withdraw(node: &Node, fee: usize) -> duractor::Ask<Teller, Withdraw> {
+fn withdraw(node: &Node, fee: usize) -> duractor::entities::Ask<Teller, Withdraw> {
     let teller = node.entity::<Teller>(KEYS[fee]).unwrap();
     teller.withdraw(50, fee as u64).request_id(RequestId::new("w").unwrap()).timeout(TIMEOUT)
 }

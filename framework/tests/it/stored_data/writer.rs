@@ -3,8 +3,9 @@
 use std::{fs, path::Path, time::Duration};
 
 use duractor::{
-    Guard, Node, Seq, SessionOptions,
+    Node, Seq,
     cluster::{Cluster, event::LEVEL},
+    coordination::{Guard, SessionOptions},
 };
 use duractor_journal::{LogConfig, LogJournal};
 use tokio::time::{sleep, timeout};

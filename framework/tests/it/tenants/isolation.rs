@@ -178,7 +178,11 @@ impl Projection for Counting {
         Ok(())
     }
 
-    async fn deleted(&self, deletion: duractor::Deletion, _: &Singleton) -> Result<(), BoxError> {
+    async fn deleted(
+        &self,
+        deletion: duractor::projection::Deletion,
+        _: &Singleton,
+    ) -> Result<(), BoxError> {
         self.0.lock().unwrap().push(format!("{} {}", deletion.tenant(), deletion.local_key()));
         Ok(())
     }

@@ -4,7 +4,7 @@ mod data;
 mod isolation;
 mod limits;
 
-use duractor::TenantNode;
+use duractor::tenant::TenantNode;
 
 use crate::common::*;
 

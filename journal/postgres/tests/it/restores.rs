@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use duractor::{
-    EntityId, EventQuery, Node, RequestId,
+    EntityId, Node, RequestId,
     config::BackupSection,
+    query::EventQuery,
     restore::{RestoreError, RestorePlan, RestoreTarget},
 };
 use duractor_backup::{Backup, BackupError, Location, Target, store::MemoryStore};

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use duractor::{EventQuery, config::backend::SharedStorage};
+use duractor::{config::backend::SharedStorage, query::EventQuery};
 use duractor_journal::{
     AppendBatch, EntityId, EventRecord, Head, JournalError, Member, Position, ReplayRange, Seq,
     ShardId, ShardMap, Term, Timestamp,

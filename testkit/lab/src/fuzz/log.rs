@@ -6,7 +6,7 @@ use bytes::Bytes;
 use duractor_journal::{
     EntityId, Env, EventRecord, JournalError, LogConfig, ShardId,
     fuzzing::{self, Files, SHARDS},
-    port::Head,
+    journal::Head,
     probe::{Probe, ProbeCut},
 };
 use duractor_testkit::{SimEnv, run_sim};

@@ -12,8 +12,8 @@ pub(crate) use std::{
 };
 
 pub(crate) use duractor::{
-    AskError, BoxError, Command, Context, CoordinationError, Effect, EntitySettings, Event,
-    EventSourced, Handle, Node, NodeBuilder, Persist, sometimes,
+    AskError, BoxError, Command, Context, Effect, EntitySettings, Event, EventSourced, Handle,
+    Node, NodeBuilder, Persist, coordination::CoordinationError, sometimes,
 };
 pub(crate) use duractor_journal::{
     Ack, AppendBatch, Appended, CommitStatus, EntityId, Env, EventRecord, Journal, JournalError,

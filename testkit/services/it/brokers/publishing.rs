@@ -1,6 +1,9 @@
 //! Events are published at least once and in order.
 
-use duractor::{EventQuery, FailurePolicy, ProjectionSpec};
+use duractor::{
+    projection::{FailurePolicy, ProjectionSpec},
+    query::EventQuery,
+};
 
 use super::*;
 
@@ -63,7 +66,7 @@ fn event_is_a_cloud_event_that_continues_the_trace_of_its_record() {
 fn entities_of_different_tenants_have_different_keys() {
     passes(sim().nodes(1), 1, async |world: World| {
         let node = world.node(1).unwrap();
-        let acme = node.tenant(duractor::Tenant::new("acme").unwrap());
+        let acme = node.tenant(duractor::tenant::Tenant::new("acme").unwrap());
         for list in [acme.entity::<List>("ann"), node.entity("acme/ann")] {
             list.unwrap().ask(Push(1)).await.unwrap();
         }

@@ -1,8 +1,8 @@
 //! Records take effect once and in order.
 
 use duractor::{
-    Tenant,
     planted::{Planted, plant},
+    tenant::Tenant,
     workflow::{Flow, Run, Signal, Start, Workflow},
 };
 

@@ -15,9 +15,9 @@ mod updates;
 use std::{cell::RefCell, collections::HashSet, rc::Rc};
 
 use duractor::{
-    Tenant,
     activity::{ActivityError, ActivitySettings, Attempt},
     config::Loader,
+    tenant::Tenant,
     testing::always_replay,
     workflow::*,
 };

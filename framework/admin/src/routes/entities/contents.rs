@@ -2,8 +2,9 @@
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use duractor::{
-    AsOf, EntityId, Seq, Timestamp,
+    EntityId, Seq, Timestamp,
     inspect::{EventContents, EventInfo, EventPage, EventRange},
+    query::AsOf,
 };
 
 use super::{EntityPath, name, not_stored};

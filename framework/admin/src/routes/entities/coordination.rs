@@ -1,7 +1,8 @@
 //! Routes for locks, singletons, schedules and open transactions.
 
 use duractor::{
-    HolderInfo, Timestamp,
+    Timestamp,
+    coordination::HolderInfo,
     inspect::{LockInfo, ScheduleInfo, SingletonInfo, TransactionInfo},
 };
 

@@ -15,8 +15,11 @@ mod top;
 mod workflows;
 
 use duractor::{
-    AskError, EntityId, Member, PendingDelivery, Seq, Tenant,
+    AskError, EntityId, Seq,
+    cluster::Member,
+    entities::PendingDelivery,
     inspect::{self, Cursor, EventRange, Gap, WorkInfo, redact},
+    tenant::Tenant,
 };
 
 use crate::{

@@ -1,6 +1,9 @@
 //! Inspecting and operating projections and their dead-letter queues.
 
-use duractor::{DeadLetter, ProjectionError, ProjectionName, ProjectionStatus, Seq, WorkerStatus};
+use duractor::{
+    Seq,
+    projection::{DeadLetter, ProjectionError, ProjectionName, ProjectionStatus, WorkerStatus},
+};
 
 use super::{EntityPath, KeyParams, name, visible};
 use crate::{
@@ -205,8 +208,8 @@ fn info(status: ProjectionStatus, user: &User) -> ProjectionInfo {
     };
     ProjectionInfo {
         phase: match status.phase {
-            duractor::ProjectionPhase::Active => ProjectionPhase::Active,
-            duractor::ProjectionPhase::Retired => ProjectionPhase::Retired,
+            duractor::projection::ProjectionPhase::Active => ProjectionPhase::Active,
+            duractor::projection::ProjectionPhase::Retired => ProjectionPhase::Retired,
             _ => ProjectionPhase::Building,
         },
         lag_events: status.lag_events(),

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use duractor::{
-    QueryError, Timestamp,
+    Timestamp,
     inspect::{FoundEvent, Search},
+    query::QueryError,
 };
 use duractor_journal::follow::TenantFilter;
 

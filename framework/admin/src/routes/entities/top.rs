@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, mem::discriminant};
 
-use duractor::{Tenant, monitoring::RecentCommands};
+use duractor::{monitoring::RecentCommands, tenant::Tenant};
 
 use crate::{
     api::{Subject, Top, TopRow},

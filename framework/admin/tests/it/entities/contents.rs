@@ -1,6 +1,6 @@
 //! Kinds, keys, states and events.
 
-use duractor::ShardId;
+use duractor::storage::ShardId;
 use futures_util::future::join_all;
 
 use super::{Boxes, all_pages, escape, restart, with_all};

@@ -2,7 +2,7 @@
 
 use std::sync::Condvar;
 
-use duractor::{Schedule, SessionOptions};
+use duractor::{Schedule, coordination::SessionOptions};
 
 use super::all_pages;
 use crate::prelude::*;

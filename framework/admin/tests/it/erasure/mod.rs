@@ -3,7 +3,7 @@
 mod cluster;
 mod standalone;
 
-use duractor::{BoxError, Chunk, Deletion, Metadata, Projection, Singleton};
+use duractor::{BoxError, Chunk, Metadata, Projection, Singleton, projection::Deletion};
 
 use crate::prelude::*;
 

@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 
 use duractor::{
-    Action, Batch, EventQuery, NodeBuilder, ProjectionPhase, ProjectionSpec, RequestId, Sink,
-    SinkError, Worker,
+    NodeBuilder, RequestId,
     config::{ErasureSection, SiteSection},
     encryption::{Keyring, MasterKey},
     erasure::ErasureStage,
     link::dev::free_addresses,
+    projection::{Batch, ProjectionPhase, ProjectionSpec, Sink, SinkError, Worker},
+    query::{Action, EventQuery},
     site::SiteRole,
 };
 use duractor_journal::Ownership;

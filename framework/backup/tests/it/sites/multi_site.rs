@@ -198,7 +198,8 @@ async fn idle_sites_stop_writing() {
     let (a, _) = net.start(builder(&disks, "a"), "a", "").await;
     let (b, site) = net.start(builder(&disks, "b"), "b", "a").await;
     tag(&a, "+x").await.unwrap();
-    let end = async |node: &Node| node.journal().barrier(duractor::ShardId(0)).await.unwrap();
+    let end =
+        async |node: &Node| node.journal().barrier(duractor::storage::ShardId(0)).await.unwrap();
     let is_idle = async || {
         let before = (end(&a).await, end(&b).await);
         for _ in 0..5 {

@@ -1,9 +1,11 @@
 //! Following, switching and promoting.
 
 use duractor::{
-    Action, Batch, EventQuery, Position, ProjectionSpec, RequestId, Resume, Singleton, Sink,
-    SinkError, TransactionError, Worker,
+    RequestId, Singleton, TransactionError,
+    projection::{Batch, ProjectionSpec, Resume, Sink, SinkError, Worker},
+    query::{Action, EventQuery},
     site::{SiteRole, internal::SiteStream},
+    storage::Position,
 };
 use duractor_backup::site::{Promotion, SiteError};
 use duractor_journal::{AppendBatch, NewEvent, ReplayRange};

@@ -1,8 +1,8 @@
 //! Stores and tenants on a standby.
 
 use duractor::{
-    Tenant,
     store::{Storable, StoreError},
+    tenant::Tenant,
 };
 use serde::{Deserialize, Serialize};
 

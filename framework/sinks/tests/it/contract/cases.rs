@@ -2,7 +2,11 @@
 
 use std::{collections::BTreeSet, sync::atomic::Ordering::SeqCst};
 
-use duractor::{Batch, Position, Resume, Sink, SinkError, Tenant};
+use duractor::{
+    projection::{Batch, Resume, Sink, SinkError},
+    storage::Position,
+    tenant::Tenant,
+};
 
 use super::{Backend, Rig, eventually, id, tally::Totals};
 

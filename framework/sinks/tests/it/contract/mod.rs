@@ -9,7 +9,7 @@ mod tap;
 
 use std::time::Duration;
 
-use duractor::{EntityId, Node, Sink};
+use duractor::{EntityId, Node, projection::Sink};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::tally::{Added, Totals};

@@ -3,7 +3,9 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use duractor::{
-    Batch, EntityId, EntityRef, EventQuery, FailurePolicy, Node, ProjectionSpec, Worker,
+    EntityId, EntityRef, Node,
+    projection::{Batch, FailurePolicy, ProjectionSpec, Worker},
+    query::EventQuery,
 };
 use tempfile::TempDir;
 

@@ -6,7 +6,7 @@ use std::sync::{
 };
 use std::time::Duration;
 
-use duractor::{Batch, Resume, Sink, SinkError, Worker};
+use duractor::projection::{Batch, Resume, Sink, SinkError, Worker};
 use tokio::time::sleep;
 
 use super::tally::Added;

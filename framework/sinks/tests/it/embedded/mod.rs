@@ -6,7 +6,12 @@ mod queries;
 
 use std::{path::Path, sync::Mutex};
 
-use duractor::{EntityId, Env, EventQuery, Node, NodeBuilder, ProjectionSpec, SinkError, Tenant};
+use duractor::{
+    EntityId, Env, Node, NodeBuilder,
+    projection::{ProjectionSpec, SinkError},
+    query::EventQuery,
+    tenant::Tenant,
+};
 use duractor_sinks::embedded::{EmbeddedSink, Index, ReadModel, Rows, Total, all_rows};
 use serde::{Deserialize, Serialize};
 

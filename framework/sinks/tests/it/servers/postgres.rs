@@ -3,8 +3,9 @@
 use std::{cell::RefCell, sync::Arc, time::Duration};
 
 use duractor::{
-    Action, Batch, BoxError, Change, EntityId, EventQuery, Node, NodeBuilder, ProjectionSpec,
-    Resume, Sink, SinkError, Worker,
+    BoxError, EntityId, Node, NodeBuilder,
+    projection::{Batch, ProjectionSpec, Resume, Sink, SinkError, Worker},
+    query::{Action, Change, EventQuery},
 };
 use duractor_sinks::postgres::{
     Handler, Postgres, PostgresSink, Transaction, tokio_postgres::Client,

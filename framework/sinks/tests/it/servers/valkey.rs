@@ -8,8 +8,8 @@ use std::{
 };
 
 use duractor::{
-    Context, DurableState, Effect, EntityId, Handle, Node, Replace, Tenant,
-    link::dev::free_addresses,
+    Context, DurableState, Effect, EntityId, Handle, Node, Replace, link::dev::free_addresses,
+    tenant::Tenant,
 };
 use duractor_sinks::valkey::{CacheError, StateCache, Valkey};
 use redis::FromRedisValue;

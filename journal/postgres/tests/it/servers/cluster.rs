@@ -1,10 +1,11 @@
 //! Complete nodes on one database, linked by an in-memory network.
 
 use duractor::{
-    EntityId, Env, EventQuery, RequestId,
+    EntityId, Env, RequestId,
     cluster::{ClusterError, DrainMode, RejectReason},
     config::BackupSection,
     prelude::*,
+    query::EventQuery,
 };
 use duractor_backup::{Backup, Location, Target};
 use duractor_journal::{Member, NodeId};

@@ -1,6 +1,6 @@
 //! Cancelled waits for the standby, promotions and restores.
 
-use duractor::{EventQuery, Node};
+use duractor::{Node, query::EventQuery};
 use duractor_journal::CommitStatus;
 use duractor_postgres::planted::{Bug, plant};
 use duractor_snapshot::Criteria;

@@ -12,10 +12,12 @@ pub(crate) use std::{
 
 pub(crate) use bytes::Bytes;
 pub(crate) use duractor::{
-    EntityRef, EntitySettings, EventQuery, EventSourced, Node, NodeBuilder, ProjectionSpec,
+    EntityRef, EntitySettings, EventSourced, Node, NodeBuilder,
     config::{Config, Loader},
     encryption::{Keyring, MasterKey},
     link::dev::free_addresses,
+    projection::ProjectionSpec,
+    query::EventQuery,
 };
 pub(crate) use duractor_admin::Admin;
 pub(crate) use duractor_journal::{

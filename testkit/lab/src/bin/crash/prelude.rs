@@ -13,7 +13,7 @@ pub(crate) use std::{
     time::Duration,
 };
 
-pub(crate) use duractor::{EntityRef, EntitySettings, RequestId, Session};
+pub(crate) use duractor::{EntityRef, EntitySettings, RequestId, coordination::Session};
 pub(crate) use duractor_journal::{Env, EventRecord, Head, Journal, LogJournal, Seq, ShardId};
 pub(crate) use duractor_lab::{
     process::{self, Client, Cluster, client::Deadline, wire::Request},

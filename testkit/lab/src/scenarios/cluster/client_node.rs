@@ -1,6 +1,6 @@
 //! An external client, which is not a cluster member and sends commands throughout the run.
 
-use duractor::ClientRef;
+use duractor::client::ClientRef;
 
 use super::{
     account::{Account, Apply, Look},

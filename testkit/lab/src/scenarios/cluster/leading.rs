@@ -4,7 +4,7 @@
 //! once per call, and both replies and errors that report no effect are accurate (**L**). At the
 //! end of the run, every node can reach the leader (**V**).
 
-use duractor::{LeaderError, Leadership};
+use duractor::coordination::{LeaderError, Leadership};
 
 use super::world::World;
 use crate::scenarios::prelude::*;

@@ -11,7 +11,7 @@
 //! - Deadlocks are detected, without false positives.
 //! - At the end of the run, everything can be acquired again (**V**).
 
-use duractor::{Guard, Session, SessionOptions};
+use duractor::coordination::{Guard, Session, SessionOptions};
 
 use super::{clients::failed, history::Moment, records::locks::LockId, world::World};
 use crate::scenarios::prelude::*;

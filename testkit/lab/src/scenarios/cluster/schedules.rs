@@ -9,7 +9,7 @@
 //! - **V**: at the end of the run, the last occurrence completes, and further ones follow if no
 //!   clock was ahead.
 
-use duractor::{Occurrence, Schedule};
+use duractor::{Schedule, coordination::Occurrence};
 
 use super::world::World;
 use crate::scenarios::prelude::*;

@@ -2,8 +2,12 @@
 //! histories can be compared although events are deleted.
 
 use duractor::{
-    DurableState, EffectBuilder, EventQuery, PastState, Replace, Tenant, Transaction,
+    DurableState, Replace,
     activity::{ActivityError, ActivitySettings, Attempt, Finished, Resumed, with_state},
+    entities::EffectBuilder,
+    query::{EventQuery, PastState},
+    tenant::Tenant,
+    transaction::Transaction,
     watch::Watch,
     workflow::{Cancel, Run, Signal, Start, StepError, Update},
 };

@@ -1,6 +1,6 @@
 //! The final comparison of the read models and the query with the committed events.
 
-use duractor::ProjectionPhase;
+use duractor::projection::ProjectionPhase;
 
 use super::{
     entities::{Entity, Kind, Lists, has_tag},

@@ -5,7 +5,10 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use duractor::{Batch, Chunk, Projection, Resume, Singleton, Sink, SinkError, Worker};
+use duractor::{
+    Chunk, Projection, Singleton,
+    projection::{Batch, Resume, Sink, SinkError, Worker},
+};
 
 use super::{
     entities::{Added, Entity, Fact, Kept, Kind},

@@ -1,7 +1,7 @@
 //! The workload's entities. Each state lists the numbers that were written, in order, so it shows
 //! the committed events even if the journal has deleted them.
 
-use duractor::{ConsistencyToken, DurableState, EventQuery, Replace};
+use duractor::{DurableState, Replace, projection::ConsistencyToken, query::EventQuery};
 
 use crate::scenarios::prelude::*;
 

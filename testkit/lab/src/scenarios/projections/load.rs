@@ -1,6 +1,6 @@
 //! The clients that write, and then read their own writes on any node.
 
-use duractor::{ConsistencyToken, ProjectionError};
+use duractor::projection::{ConsistencyToken, ProjectionError};
 
 use super::{
     entities::{Entity, Kind},

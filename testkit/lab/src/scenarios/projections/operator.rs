@@ -1,6 +1,6 @@
 //! The operator, who upgrades the nodes, pauses and resets projections, and handles dead letters.
 
-use duractor::ProjectionError;
+use duractor::projection::ProjectionError;
 
 use super::{
     entities::Entity,

@@ -1,6 +1,9 @@
 //! A reader that takes a few events from a query, and resumes it elsewhere from the cursor's text.
 
-use duractor::{Change, Client, EventCursor, Events, QueryError};
+use duractor::{
+    Client,
+    query::{Change, EventCursor, Events, QueryError},
+};
 use tokio::time::timeout_at;
 
 use super::{

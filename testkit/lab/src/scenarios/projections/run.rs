@@ -1,6 +1,6 @@
 //! What the nodes, the clients and the database share: the plan, the poison and the notes.
 
-use duractor::{FailurePolicy, SinkError};
+use duractor::projection::{FailurePolicy, SinkError};
 
 use super::entities::{Entity, Fact, Kind, has_tag, query};
 use crate::scenarios::prelude::*;
@@ -43,7 +43,7 @@ impl Model {
         }
     }
 
-    pub(super) fn query(self) -> duractor::EventQuery<Fact> {
+    pub(super) fn query(self) -> duractor::query::EventQuery<Fact> {
         query(self.kinds(), self == Model::Tagged)
     }
 

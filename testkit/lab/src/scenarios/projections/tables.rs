@@ -1,6 +1,6 @@
 //! The contents of the simulated database, and its transactions. They follow the PostgreSQL sink.
 
-use duractor::{Batch, SinkError};
+use duractor::projection::{Batch, SinkError};
 
 use super::{
     entities::{Entity, Fact, Lists},

@@ -1,6 +1,6 @@
 //! The nodes, their application and its database.
 
-use duractor::ProjectionSpec;
+use duractor::projection::ProjectionSpec;
 use duractor_sinks::embedded::{ReadError, ReadModel, Rows, View};
 
 use super::{
@@ -108,6 +108,6 @@ impl Site for World {
     }
 }
 
-fn spec<S: duractor::Sink<Fact>>(model: Model, sink: S) -> ProjectionSpec<Fact, S> {
+fn spec<S: duractor::projection::Sink<Fact>>(model: Model, sink: S) -> ProjectionSpec<Fact, S> {
     ProjectionSpec::new(model.name(), model.query(), sink)
 }

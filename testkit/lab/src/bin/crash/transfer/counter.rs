@@ -10,7 +10,7 @@ use std::{
     io::{self, Read, Write},
 };
 
-use duractor::CoordinationError;
+use duractor::coordination::CoordinationError;
 use rustix::fs::{FlockOperation, flock};
 
 use crate::prelude::*;

@@ -2,7 +2,9 @@
 
 use std::sync::OnceLock;
 
-use duractor::{CommitStatus, NodeBuilder, SessionOptions, TransactionError, cluster::DrainMode};
+use duractor::{
+    CommitStatus, NodeBuilder, TransactionError, cluster::DrainMode, coordination::SessionOptions,
+};
 use duractor_journal::NodeId;
 use duractor_lab::{
     process::{Application, Node, WholeNode},

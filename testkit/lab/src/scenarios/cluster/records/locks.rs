@@ -1,6 +1,6 @@
 //! Lock and semaphore holders, as recorded during a run.
 
-use duractor::{Guard, Session};
+use duractor::coordination::{Guard, Session};
 
 use crate::scenarios::{cluster::history::Moment, prelude::*};
 

@@ -5,8 +5,8 @@
 //! - Every entry is published, and the first copies are in order.
 
 use duractor::{
-    ProjectionSpec,
     broker::{Message, Publisher, Record, Route, Source},
+    projection::ProjectionSpec,
 };
 use duractor_testkit::sim::SimBroker;
 

@@ -5,8 +5,11 @@
 //! depth; this feature tests them beside restores, sites and erasures.
 
 use duractor::{
-    Action, Batch, EventCursor, FailurePolicy, ProjectionPhase, ProjectionSpec, ProjectionStatus,
-    Resume, Sink, SinkError, Worker,
+    projection::{
+        Batch, FailurePolicy, ProjectionPhase, ProjectionSpec, ProjectionStatus, Resume, Sink,
+        SinkError, Worker,
+    },
+    query::{Action, EventCursor},
 };
 use duractor_sinks::embedded::{ReadModel, Rows};
 
@@ -252,7 +255,7 @@ impl ReadModels {
             while events.try_next().await?.is_some() {
                 count += 1;
             }
-            Ok::<_, duractor::QueryError>((count, events.has_gap(), events.cursor()))
+            Ok::<_, duractor::query::QueryError>((count, events.has_gap(), events.cursor()))
         };
         let first = async |node: &Node| read(node, EventCursor::default()).await;
         let (_, _, cursor) = world.retry("a query", first).await?;

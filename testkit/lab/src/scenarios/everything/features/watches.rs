@@ -2,7 +2,7 @@
 //! must see an earlier state of its diary at all times, and the newest one in the end.
 
 use duractor::{
-    PastState, QueryError,
+    query::{PastState, QueryError},
     watch::{Watch, WatchCursor},
 };
 
