@@ -363,12 +363,9 @@ async fn await_replica(shared: &NodeContext, shard: ShardId) {
     }
 }
 
-/// Waits until the local replicas are up to date. Returns `false` if that fails.
+/// Waits until a node that is alone has an up-to-date replica of every shard. Returns `false` if that
+/// fails.
 async fn catch_up(shared: &NodeContext) -> bool {
-    for shard in usage::local_shards(&*shared.journal) {
-        if !matches!(timeout(LOCAL_TIMEOUT, shared.journal.barrier(shard)).await, Ok(Ok(_))) {
-            return false;
-        }
-    }
-    true
+    let shards = (0..shared.journal.shards()).map(|shard| await_replica(shared, ShardId(shard)));
+    timeout(LOCAL_TIMEOUT, join_all(shards)).await.is_ok()
 }
