@@ -296,10 +296,10 @@ pub mod prelude {
     };
 }
 
-/// Plumbing for derive-generated code and for Duractor's other crates. Items that are added here
-/// are outside the compatibility promise, and can change in any release.
+/// Plumbing for derive-generated code and for Duractor's other crates. It can change in any release.
 #[doc(hidden)]
 pub mod __private {
+    pub use crate::cluster::data_dir::files::{parse_format, read_file, write_atomically};
     pub use crate::codec::{
         Decoder, Encoder,
         catalog::ReplyHistory,
@@ -313,6 +313,9 @@ pub mod __private {
     };
     pub use crate::entity::command_set::Chain;
     pub use crate::node::parts::{memory, memory_problem};
+    pub use crate::runtime::backup_hooks::{
+        BackupHooks, BackupReadings, sessions_entity as backup_sessions_entity,
+    };
     pub use bytes::Bytes;
     pub use std::{
         convert::From,
@@ -329,15 +332,6 @@ pub mod __private {
     }
 }
 
-// Released plumbing for Duractor's other crates. Add new plumbing to `__private`.
-#[doc(hidden)]
-pub mod data_files {
-    pub use crate::cluster::data_dir::files::{parse_format, read_file, write_atomically};
-}
-#[doc(hidden)]
-pub use runtime::backup_hooks::{
-    BackupHooks, BackupReadings, sessions_entity as backup_sessions_entity,
-};
 #[cfg(feature = "planted")]
 #[doc(hidden)]
 pub use support::planted;

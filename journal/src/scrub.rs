@@ -15,8 +15,7 @@ pub struct ScrubStatus {
     pub verified_bytes: u64,
     /// The number of times that a shard was completely compared with its other replicas.
     pub compared: u64,
-    /// The number of comparisons that were left incomplete, for example because a replica was down
-    /// or runs an earlier release.
+    /// The number of comparisons that were left incomplete, for example because a replica was down.
     pub skipped: u64,
     /// The number of damaged files and differing shards that were found on this node.
     pub found: u64,

@@ -14,8 +14,7 @@ use futures_util::future::BoxFuture;
 pub const GRACE: Duration = Duration::from_secs(6);
 
 /// The time after which a running process checks its claim, and publishes it under a new name. That
-/// tells its objects from those of a process that has stopped. Earlier releases take a process for
-/// stopped after 28 seconds.
+/// tells its objects from those of a process that has stopped.  Release 0.1.1 relies on this interval.
 #[doc(hidden)]
 pub const RENEWAL: Duration = Duration::from_secs(22);
 

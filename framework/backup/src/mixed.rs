@@ -44,7 +44,7 @@ pub(crate) struct Continuity {
 
 impl Continuity {
     pub(crate) fn new(initial_shards: u16) -> Self {
-        let sessions_entity = duractor::backup_sessions_entity(initial_shards);
+        let sessions_entity = duractor::__private::backup_sessions_entity(initial_shards);
         Self { sessions_entity, sessions: BTreeSet::new(), newest: BTreeMap::new(), repeats: None }
     }
 

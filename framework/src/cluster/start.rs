@@ -309,8 +309,7 @@ impl ClusterComponents {
             && let Some(id) = groups.log_id()
             && let Err(error) = self.blocking(move |disk, dir| write_log_id(disk, dir, id)).await
         {
-            // Not fatal, because the previous release could start on a full disk. The next start
-            // retries.
+            // Not fatal, because a node must start on a full disk. The next start retries.
             tracing::warn!(%error, "failed to record the id of this node's log; will retry at \
                                     the next start");
         }

@@ -94,7 +94,7 @@ pub(super) const KEY_ENV: &str = "encryption.key_env";
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum LogCompression {
-    /// With lz4 if they are encrypted, because earlier releases cannot read those anyway.
+    /// With lz4 if they are encrypted, and otherwise not at all.
     #[default]
     Auto,
     /// With lz4.

@@ -32,7 +32,7 @@ impl Node {
     ///
     /// - [`EraseError::NotFound`] if nothing was ever stored for the entity.
     /// - [`EraseError::PendingDeliveries`] or [`EraseError::Locked`] if the wait did not suffice.
-    /// - [`EraseError::Unsupported`] if, for example, a member runs an earlier release.
+    /// - [`EraseError::Unsupported`] if, for example, the journal does not implement erasure.
     /// - [`EraseError::Ask`] if the request failed like a command.
     ///
     /// # Examples

@@ -8,6 +8,7 @@ fn event_encoding_is_stable() {
     let member = Member::new(2, 1);
     let text = |text: &str| text.to_owned();
     let reason = || text("r");
+    let split = serde_json::from_str(r#"{"parent":4,"term":2,"index":300,"pinned":[7]}"#).unwrap();
     golden::<ClusterEvent>(&[
         (
             &[ClusterEvent::Formed {
@@ -111,5 +112,18 @@ fn event_encoding_is_stable() {
             1,
             "010201017203",
         ),
+        (
+            &[ClusterEvent::ReplicationChanged { factor: 5, reason: reason() }],
+            "replication-changed",
+            1,
+            "050172",
+        ),
+        (
+            &[ClusterEvent::SplitStarted { shard: ShardId(4), reason: reason() }],
+            "split-started",
+            1,
+            "017204",
+        ),
+        (&[ClusterEvent::ShardSplit { split }], "shard-split", 1, "0402ac020107"),
     ]);
 }

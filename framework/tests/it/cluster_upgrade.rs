@@ -106,11 +106,11 @@ async fn member_that_last_ran_an_older_release_blocks_nothing_and_can_return() {
     leader.journal().append(batch).await.unwrap();
 
     place.until("the record", || clusters[0].state().members[&member].level == level).await;
-    clusters[0].set_replication(2, "a test").await.unwrap();
+    clusters[0].set_replication(5, "a test").await.unwrap();
 
     clusters[2] = place.start(3).await.unwrap();
     place.until("the upgrade", || clusters[0].state().members[&member].level > level).await;
-    place.until("the new factor", || clusters[2].state().replication == 2).await;
+    place.until("the new factor", || clusters[2].state().replication == 5).await;
     stop_all(clusters).await;
 }
 

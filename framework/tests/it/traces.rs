@@ -301,9 +301,8 @@ async fn call_keeps_its_trace_when_its_shard_moves() {
     assert_second_attempt_continues_the_trace(&three.nodes[2], &rig).await;
 }
 
-/// An earlier release could not recover such an entity from a snapshot with metadata.
 #[tokio::test(start_paused = true)]
-async fn snapshot_that_replaces_events_has_no_metadata() {
+async fn snapshot_has_the_metadata_of_pending_work() {
     for deletes in [false, true] {
         let rig = Rig::new(EntitySettings::default().snapshot_every(1).delete_events(deletes));
         let node = rig.start().await;
@@ -311,7 +310,7 @@ async fn snapshot_that_replaces_events_has_no_metadata() {
         shop.pay(9).metadata(from("ada lovelace")).await.unwrap();
         sleep(SECOND).await;
         let snapshot = node.covering_snapshot(shop.id(), Seq(1)).await.unwrap().unwrap();
-        assert_eq!(String::from_utf8_lossy(&snapshot.state).contains("ada lovelace"), !deletes);
+        assert!(String::from_utf8_lossy(&snapshot.state).contains("ada lovelace"));
     }
 }
 

@@ -38,9 +38,9 @@ pub(crate) async fn run(options: &Options) -> Result<Outcome, String> {
         format!("--invoices={}", book.display()),
     ];
     let payments = payments::start(options.plant == Some(Plant::ChargedTwice)).await?;
-    // An older release has no card payments. A restore can lose a call, and the request that the
-    // drill resends would then charge the card under a new key.
-    let has_cards = options.from.is_none() && !options.disaster;
+    // A restore can lose a call, and the request that the drill resends would then charge the card
+    // under a new key.
+    let has_cards = !options.disaster;
     outside.extend(has_cards.then(|| format!("--payments=http://{}/charges", payments.address)));
     let drill = match options.disaster {
         true => Some(Drill::new(options, dir.path()).await?),

@@ -71,13 +71,13 @@ pub struct Options {
     /// of --orders. Requires three or more nodes.
     #[arg(long, conflicts_with_all = ["kills", "plant"])]
     rolling: bool,
-    /// With --rolling: the executable of an older release, which the nodes run until they are
+    /// With --rolling: the executable of the last release, which the nodes run until they are
     /// restarted as this one.
     #[arg(long, value_name = "PROGRAM", requires = "rolling")]
     from: Option<PathBuf>,
     /// With --rolling: drain each node before stopping it and resume it afterwards, as an operator
-    /// would. An older release may not support this.
-    #[arg(long, requires = "rolling", conflicts_with = "from")]
+    /// would.
+    #[arg(long, requires = "rolling")]
     drain: bool,
     /// Instead of killing and checking, keep the servers running under light load until Ctrl-C, and
     /// print the address of the dashboard.
@@ -97,7 +97,7 @@ pub struct Options {
     key_file: Option<PathBuf>,
     /// Also keep the table orders_demo.orders in this PostgreSQL database, and check it. The
     /// schemas orders_demo and orders_demo_v1 are dropped first.
-    #[arg(long, value_name = "URL", value_parser = AddressParser, conflicts_with = "from")]
+    #[arg(long, value_name = "URL", value_parser = AddressParser)]
     postgres: Option<Address>,
     /// Store all events and snapshots in this PostgreSQL database instead of on the nodes. The
     /// schema orders_demo_journal is dropped first. Requires three or more nodes.

@@ -16,13 +16,12 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Default log filter of the servers, overridden by `RUST_LOG`. It hides reports of killed nodes,
 /// failed calls and open routes, which are expected here, but keeps [`INCOMPLETE_HANDOFF`].
 const LOG: &str = "warn,duractor::cluster=error,duractor::cluster::controller::execute=warn,\
-                   duractor::cluster::execute=warn,duractor::net::link::dialer=error,\
+                   duractor::net::link::dialer=error,\
                    duractor::services::activity=error,orders::control=error,\
                    openraft=off,ractor_cluster=off";
 /// The message that a node logs if it stops while still leading shards that other nodes could have
-/// taken, in this release and in 0.1.0.
-const INCOMPLETE_HANDOFF: [&str; 2] =
-    ["not all leaderships were transferred", "not everything could be handed over in time"];
+/// taken.
+const INCOMPLETE_HANDOFF: &str = "not all leaderships were transferred";
 
 /// The sections of the configuration whose variables the nodes of a cluster inherit.
 const TUNING: [&str; 5] = ["CLUSTER_", "LOG_", "RECOVERY_", "SCRUB_", "TIMING_"];
@@ -143,7 +142,7 @@ async fn forward_log(log: ChildStderr) -> bool {
     let mut lines = BufReader::new(log).lines();
     let mut left = false;
     while let Ok(Some(line)) = lines.next_line().await {
-        left |= INCOMPLETE_HANDOFF.iter().any(|message| line.contains(message));
+        left |= line.contains(INCOMPLETE_HANDOFF);
         eprintln!("{line}");
     }
     left

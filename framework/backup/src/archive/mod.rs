@@ -19,7 +19,11 @@ mod sweep;
 use std::{sync::Arc, time::Duration};
 
 use duractor::{
-    BackupHooks, BackupReadings, Node, config::BackupSection, erasure::Erasure, site::SiteRole,
+    __private::{BackupHooks, BackupReadings},
+    Node,
+    config::BackupSection,
+    erasure::Erasure,
+    site::SiteRole,
 };
 use duractor_journal::{EntityId, Timestamp, origin::Origin, wait::spawn};
 use futures_util::future::BoxFuture;

@@ -9,8 +9,8 @@
 use std::{io, path::Path, sync::Arc, time::Duration};
 
 use duractor::{
+    __private::{parse_format, read_file, write_atomically},
     cluster::NodeQuery,
-    data_files::{parse_format, read_file, write_atomically},
 };
 use duractor_journal::{disk::Disk, origin::FirstSeen};
 use futures_util::future::join_all;
@@ -148,7 +148,7 @@ pub(super) async fn check(context: &Arc<Context>) -> Result<()> {
             return Ok(());
         }
         found.into_iter().try_for_each(expect_no_copy)?;
-        // A node that is down, or that runs an earlier release, must not stop the backups.
+        // A node that is down must not stop the backups.
         if replies.iter().all(Result::is_ok) || Instant::now() >= deadline {
             return Ok(());
         }

@@ -169,7 +169,7 @@ pub(crate) async fn has_record(journal: &dyn Journal, receipt: Receipt) -> Resul
 }
 
 pub(crate) fn entity(journal: &dyn Journal) -> Result<EntityId> {
-    let entity = duractor::backup_sessions_entity(journal.shard_map().initial());
+    let entity = duractor::__private::backup_sessions_entity(journal.shard_map().initial());
     entity.ok_or_else(|| BackupError::unavailable("shard 0 has no keys"))
 }
 

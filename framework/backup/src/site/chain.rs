@@ -1,8 +1,7 @@
 //! Checking that a standby's chain of sources leads to a primary.
 //!
 //! A standby asks its source, which asks its own source before it replies. The request lists the
-//! sites that it has passed, so a cycle shows as a repeated name. An earlier release replies without
-//! asking, so the rest of its chain is assumed to be intact.
+//! sites that it has passed, so a cycle shows as a repeated name.
 
 use duractor::site::SiteRole;
 

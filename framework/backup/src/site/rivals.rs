@@ -44,7 +44,7 @@ impl Hello {
             return false;
         }
         let began = |it: &Self| it.history.first().map(|term| term.lineage.at);
-        // What is unknown counts against yielding. Earlier releases compare only the histories.
+        // What is unknown counts against yielding.
         let (own_age, their_age) =
             self.age().zip(theirs.age()).map_or_else(Default::default, |(own, other)| {
                 let best = (own.has_data == Some(false), own.created.unwrap_or_default());

@@ -309,7 +309,7 @@ async fn verify_finds_a_mixed_history() {
 async fn receipts_are_trimmed_and_an_idle_node_writes_none() {
     let site = Site::new();
     let node = site.node("source").await;
-    let entity = duractor::backup_sessions_entity(3).unwrap();
+    let entity = duractor::__private::backup_sessions_entity(3).unwrap();
     let head = async |node: &Node| node.journal().head(&entity).await.unwrap();
     let backup = site.back_up(&node);
     while head(&node).await.deleted_to == Seq(0) {

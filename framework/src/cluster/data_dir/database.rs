@@ -1,7 +1,7 @@
 //! The file `database`, which ties a data directory to the database of `journal.url`.
 //!
 //! Without it, a node whose URL is missing or wrong would serve an empty cluster. It has the format
-//! of the [identity](super::identity). Earlier releases ignore it while `journal.url` is set.
+//! of the [identity](super::identity).
 
 use std::path::Path;
 

@@ -8,8 +8,7 @@
 //! The file has one line of JSON and one line with its checksum. It is written to a temporary file,
 //! synced and renamed, so either the old or the new version always exists.
 //!
-//! The id of the directory's log is stored in a separate file, `log-id`, in the same format,
-//! because the previous release rejects an identity with unknown fields.
+//! The id of the directory's log is stored in a separate file, `log-id`, in the same format.
 
 use std::{io, path::Path};
 

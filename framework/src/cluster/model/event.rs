@@ -274,19 +274,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replication_and_split_events_match_golden_bytes() {
-        let changed = ClusterEvent::ReplicationChanged { factor: 5, reason: "r".into() };
-        let started = ClusterEvent::SplitStarted { shard: ShardId(4), reason: "r".into() };
-        let split =
-            serde_json::from_str(r#"{"parent":4,"term":2,"index":300,"pinned":[7]}"#).unwrap();
-        crate::golden::<ClusterEvent>(&[
-            (&[changed], "replication-changed", 1, "050172"),
-            (&[started], "split-started", 1, "017204"),
-            (&[ClusterEvent::ShardSplit { split }], "shard-split", 1, "0402ac020107"),
-        ]);
-    }
-
-    #[test]
     fn state_entity_is_always_in_shard_0() {
         for shards in 1..=256 {
             assert_eq!(state_entity(shards).expect("fit").shard(shards), ShardId(0));

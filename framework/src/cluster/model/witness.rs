@@ -51,7 +51,7 @@ pub(crate) struct Record {
     in_sync: Vec<Seat>,
     /// Set while the only one of them may continue alone. Its data directory has the same number.
     claim: Option<u64>,
-    /// Set with a claim. Earlier releases neither write nor read it.
+    /// Set with a claim.  Release 0.1.0 at level 7 did not write it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) excluded: Option<Excluded>,
 }

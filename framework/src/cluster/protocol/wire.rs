@@ -47,7 +47,7 @@ pub(crate) enum Message {
         /// Whether the sender has admitted the peer. If not, the peer should identify itself.
         #[serde(default)]
         known: bool,
-        /// The sender's timeouts. `None` from releases that do not send them.
+        /// The sender's timeouts.
         #[serde(default)]
         times: Option<Times>,
         /// The term of the sender's shard 0, which orders lineages. `None` in the original one.
@@ -121,7 +121,7 @@ pub(crate) enum Message {
 pub(crate) struct Report {
     /// All groups that the node leads.
     pub(crate) groups: Vec<GroupReport>,
-    /// The node's report about itself. `None` from releases that do not send one.
+    /// The node's report about itself.
     #[serde(default)]
     pub(crate) about: Option<MemberReport>,
     /// The load on the shards that the node leads.
@@ -136,7 +136,7 @@ pub(crate) struct Report {
     /// The replicas that the sender knows to be unable to acknowledge writes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) impaired: Vec<(ShardId, Member)>,
-    /// How late the sender's tasks run. Earlier releases do not report it.
+    /// How late the sender's tasks run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) task_delay_ms: Option<u64>,
     /// The members to which the sender's link cannot keep up with replication.
@@ -183,7 +183,7 @@ pub(crate) enum Request {
         address: String,
         /// A random token for this attempt, so that a retry gets the same response.
         token: u64,
-        /// The node's report about itself. `None` from releases that do not send one.
+        /// The node's report about itself.
         #[serde(default)]
         about: Option<MemberReport>,
         /// Whether to reject the request if it would replace a member's disk.
@@ -220,7 +220,7 @@ pub(crate) enum Request {
         shard: ShardId,
         /// The change to make.
         order: Order,
-        /// The group's state when the order was decided. `None` from releases that do not send it.
+        /// The group's state when the order was decided.
         #[serde(default)]
         basis: Option<Basis>,
         /// Set for a leadership transfer requested by an operator instead of the planner: the

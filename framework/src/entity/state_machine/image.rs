@@ -7,8 +7,8 @@
 //! ```
 //!
 //! Format 2 is written only if the system state is not empty. Format 3 is written only after the
-//! state's shape has changed without a new version. Releases that do not know it replay the events
-//! instead. The version of the state's schema is stored in the snapshot's own header.
+//! state's shape has changed without a new version. The version of the state's schema is stored in
+//! the snapshot's own header.
 
 use bytes::Bytes;
 

@@ -409,7 +409,7 @@ impl SystemState {
                 }
             }
         }
-        // An earlier release keeps a dead letter that was retried.
+        // A snapshot of release 0.1.0 can have a dead letter that was retried.
         if let Some(Parts { outbox, inbox, .. }) = meta.parts.as_deref_mut() {
             outbox.discard_letters(|number| retry::replacement(inbox, number).is_some());
         }

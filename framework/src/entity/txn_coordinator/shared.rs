@@ -26,8 +26,7 @@ use crate::{
     },
 };
 
-/// The character that ends the coordinator's key in a transaction's id. No key can contain it, so
-/// an earlier release keeps the participant locked instead of asking the wrong coordinator.
+/// The character that ends the coordinator's key in a transaction's id. No key can contain it.
 pub(super) const SEPARATOR: char = '\t';
 const PREFIX: &str = "shared-";
 /// The time between sweeps, and the age at which a sweep hands out an open commit.

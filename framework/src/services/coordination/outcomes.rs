@@ -17,7 +17,7 @@ use super::{
 /// The number of generations that one pruning may find to be still needed before it stops.
 const PRUNE_STEPS: usize = 4;
 /// The session of a pseudo-ticket whose number is the longest lease of a generation's parties, in
-/// milliseconds. It comes before their tickets. Releases that do not write it ignore it.
+/// milliseconds. It comes before their tickets.
 const LONGEST_LEASE: SessionId = SessionId(0);
 
 /// For each generation, its parties and whether it opened.

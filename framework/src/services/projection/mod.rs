@@ -6,7 +6,7 @@
 //! | Module | Contents |
 //! |---|---|
 //! | `sink`, `spec` | the [`Sink`] trait and the definition of a projection |
-//! | `api`, `legacy` | the simpler [`Projection`] trait, and its adapter |
+//! | `api`, `chunked` | the simpler [`Projection`] trait, and its adapter |
 //! | `plan`, `start` | type-erased projections, and checking and starting them |
 //! | `cursor`, `controls`, `parked` | where positions, orders and dead letters are stored |
 //! | `worker`, `session`, `delivery` | a worker's loop, its positions, and its handling of failures |
@@ -19,6 +19,7 @@
 //! | `handle`, `status`, `token`, `error` | operating and awaiting projections |
 
 mod api;
+mod chunked;
 mod controls;
 mod cursor;
 mod delivery;
@@ -29,7 +30,6 @@ mod handle;
 mod handled;
 mod history;
 pub(crate) mod inventory;
-mod legacy;
 mod metrics;
 mod missed;
 mod monitor;

@@ -7,7 +7,7 @@ use futures_util::{FutureExt, future::BoxFuture};
 
 use super::{
     api::{Projection, Resume},
-    legacy::Chunked,
+    chunked::Chunked,
     sink::{Batch, Sink, SinkError, Worker},
     spec::{FailurePolicy, ProjectionSpec},
 };

@@ -87,14 +87,13 @@ impl Source {
         Box::pin(async move {
             let index = address?;
             let until = deadline(timeout);
-            let reply = match self {
+            match self {
                 Self::Node(shared) => {
                     let read = NodeRead { request: Json(request) };
                     dispatch::ask(shared, &index, &read, (true, until)).await
                 }
                 Self::Client(client) => client.ask(&index, request, until).await,
-            };
-            reply
+            }
         })
     }
 }

@@ -42,7 +42,7 @@ pub(crate) enum Request {
     Page {
         filter: Filter,
         after: Position,
-        /// How long the owner may hold a page without records. Earlier releases ignore it.
+        /// How long the owner may hold a page without records.
         #[serde(default)]
         patience_ms: u64,
     },

@@ -1,7 +1,7 @@
 //! The record of which kinds are multi-site. Sites copy the two sorts of kinds in different ways, so
 //! they would diverge if a kind changed.
 //!
-//! A multi-site kind has a shape for [`Subject::Kind`], which earlier releases ignore.
+//! A multi-site kind has a shape for [`Subject::Kind`].
 
 use duractor_journal::{EventRecord, Journal, JournalError, ReplayRange};
 use futures_util::{StreamExt, TryStreamExt};

@@ -40,10 +40,8 @@ const REPLY_MARGIN: Duration = Duration::from_secs(5);
 pub(super) async fn answer(inbound: Inbound<Read>) -> Result<Reply, AskError> {
     let Inbound { shared, entity, options, command, .. } = inbound;
     let request = command.request.0;
-    if request.phase == Phase::Open {
-        if options.from_client {
-            shared.admit_caller(&entity, 1)?;
-        }
+    if request.phase == Phase::Open && options.from_client {
+        shared.admit_caller(&entity, 1)?;
     }
     let map = shared.map.get();
     let shard = map.of(&entity);

@@ -66,8 +66,8 @@ impl<V: 'static> Watch<Change<V>> {
         Self::named::<E>(connection, &[])
     }
 
-    /// Watches deletions and the events with these names, and fails if the entity is quarantined. An
-    /// owner of an earlier release sends all events. No names mean a plain watch.
+    /// Watches deletions and the events with these names, and fails if the entity is quarantined. No
+    /// names mean a plain watch.
     pub(crate) fn named<E: EventSourced<Event = V>>(
         connection: Arc<dyn Connection>,
         names: &'static [&'static str],

@@ -25,7 +25,7 @@ pub(super) struct Request {
     pub(super) from: Start,
     pub(super) wants_state: bool,
     /// The names of the only events that the watcher waits for, if any. Such a wait fails while the
-    /// entity is quarantined. Earlier releases ignore this.
+    /// entity is quarantined.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) awaited: Vec<String>,
 }

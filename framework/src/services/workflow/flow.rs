@@ -39,7 +39,7 @@ struct Rollback<'a> {
 
 impl Drop for Rollback<'_> {
     fn drop(&mut self) {
-        // The history of an earlier release has no steps for the rest.
+        // A history from before cluster level 8 has no steps for the rest.
         let is_revised = self.flow.execution.borrow().is_revised;
         if let Some(rest) = self.rest.take().filter(|_| is_revised) {
             self.flow.undo.borrow_mut().push(Box::new(|_| rest));

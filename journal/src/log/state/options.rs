@@ -103,7 +103,7 @@ pub struct LogConfig {
     /// Files that are unencrypted, or are encrypted under another than the current key, are
     /// rewritten in the background.
     pub keyring: Option<Keyring>,
-    /// Whether new sealed files are compressed with lz4, which earlier releases cannot read.
+    /// Whether new sealed files are compressed with lz4.
     /// Defaults to `None`, which compresses them if they are encrypted.
     pub compress: Option<bool>,
     /// Whether accepted writes wait for disk space. Otherwise the log fails when it cannot grow.

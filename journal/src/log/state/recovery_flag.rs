@@ -3,7 +3,7 @@
 //!
 //! The flags are durable before the tail is zeroed, so the doubt outlives its evidence. A damaged
 //! tail does not say which groups wrote to it, so every group gets a flag. Raft removes a group's
-//! flag once the other replicas have made up for the loss. Earlier releases ignore these files.
+//! flag once the other replicas have made up for the loss.
 
 use std::{io, path::Path};
 
