@@ -92,9 +92,6 @@ macro_rules! parts {
         /// The call is stored atomically with this effect's events, and is attempted until it ends,
         /// even if the entity crashes or moves. Calls are independent, and have no order. They
         /// count toward [`outbox`](crate::EntitySettings::outbox) like deliveries.
-        ///
-        /// While a member of the cluster runs a release without activities, the command fails with
-        /// [`AskError::Unavailable`](crate::AskError::Unavailable).
         pub fn call<A: Command>(mut self, input: A) -> Self
         where
             E: Handle<Finished<A>>,
@@ -343,9 +340,6 @@ macro_rules! parts {
         /// A later event or reminder creates the entity again, with continuing sequence numbers.
         /// Deleting an entity that does not exist writes nothing. A transaction may delete
         /// entities.
-        ///
-        /// While a member of the cluster runs a release that cannot delete entities, the command
-        /// fails with [`AskError::Unavailable`](crate::AskError::Unavailable).
         pub fn delete(mut self) -> Self {
             self.effect.delete = true;
             self

@@ -60,8 +60,7 @@ impl<E: EventSourced, R> Effect<E, R> {
     ///
     /// If the entity fails to handle the result, those commands keep waiting, and new asks fail
     /// with [`AskError::Blocked`]. If it is deleted in the meantime, the result is dropped, and the
-    /// caller gets [`AskError::AlreadyExecuted`]. While a member of the cluster runs a release
-    /// without this feature, the command fails with [`AskError::Unavailable`].
+    /// caller gets [`AskError::AlreadyExecuted`].
     ///
     /// The compiler infers `C`, unless several commands wait for `A`. Write
     /// `Effect::wait_for::<Withdraw, _>(input)` in that case.

@@ -33,9 +33,6 @@ use crate::{
 
 impl Node {
     /// Returns a handle that reaches only the entities of one tenant.
-    ///
-    /// While a member of the cluster runs a release without tenants, the requests of a named tenant
-    /// fail with [`AskError::Unavailable`].
     #[must_use]
     pub fn tenant(&self, tenant: Tenant) -> TenantNode {
         TenantNode { node: self.clone(), tenant }
@@ -197,7 +194,6 @@ impl TenantNode {
     /// # Errors
     ///
     /// - [`EraseError::Unsupported`] for the default tenant.
-    /// - [`EraseError::Ask`] if a member runs a release without tenants.
     /// - [`EraseError::TenantInUse`] if new entities keep appearing.
     /// - [`EraseError::Interrupted`] if a shard is unavailable.
     pub async fn erase_all(&self) -> Result<TenantErasure, EraseError> {

@@ -100,7 +100,6 @@ impl<E: EventSourced> ClientRef<E> {
     }
 
     fn source(&self, shapes: Vec<Declared>) -> Result<Source, AskError> {
-        // The owner rejects this too, but like a release without queries.
         if is_reserved(E::KIND) {
             return Err(AskError::unknown_command(E::KIND, ClientRead::NAME));
         }

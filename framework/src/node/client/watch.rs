@@ -85,7 +85,6 @@ impl Connection for Watched {
     }
 
     fn admit(&self) -> Result<Duration, AskError> {
-        // The owner rejects this too, but like a release without watches.
         match is_reserved(self.id.kind()) {
             true => Err(AskError::unknown_command(self.id.kind(), Read::NAME)),
             false => Ok(ASK_TIMEOUT),

@@ -58,8 +58,7 @@ async fn follow(shared: &Arc<NodeContext>, receiver: &EntityId) {
     }
 }
 
-/// Returns the source of an entity's backlog. A node that is unreachable, or whose release does not
-/// know the query, counts as having none.
+/// Returns the source of an entity's backlog. A node that is unreachable counts as having none.
 async fn query(shared: &Arc<NodeContext>, entity: &EntityId) -> Option<EntityId> {
     dispatch::ask(shared, entity, &Backlog {}, (true, deadline(QUERY_TIMEOUT))).await.ok().flatten()
 }

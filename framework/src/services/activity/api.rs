@@ -189,8 +189,7 @@ impl Attempt {
     /// call can [continue](Self::checkpoint). This does not wait, and works on any thread.
     ///
     /// The newest checkpoint is stored when the attempt fails or is interrupted, and every 5 s while
-    /// it runs. After a crash, the next attempt therefore repeats up to 5 s of work. Nothing is
-    /// stored while a member of the cluster runs a release without checkpoints.
+    /// it runs. After a crash, the next attempt therefore repeats up to 5 s of work. 
     ///
     /// # Errors
     ///

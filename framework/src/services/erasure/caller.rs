@@ -115,7 +115,6 @@ pub(crate) async fn status(
     match ask_about(shared, entity, |shard| read(shared, shard, Request::Status { digest })).await?
     {
         Response::Status(status) => with_inherited(shared, status).await.map(Some),
-        // A release without erasure cannot be a member once anything has been erased.
         Response::NotFound | Response::Unsupported(_) => Ok(None),
         other => Err(unexpected(shard, other)),
     }

@@ -21,8 +21,7 @@ impl LogJournal {
     ///
     /// `cleanup` runs first, at a time when the node cannot rejoin the group, to remove data that is
     /// kept outside the log. The drop is atomic. Maintenance then rewrites the files without the
-    /// shard, and continues after a restart. Until it has finished, releases without this method
-    /// cannot open the log. The group can add this node again at any time.
+    /// shard, and continues after a restart. The group can add this node again at any time.
     ///
     /// # Errors
     ///
