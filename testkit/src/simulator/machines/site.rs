@@ -143,7 +143,7 @@ pub trait Site: Send + Sync + Sized + 'static {
 
     // ----- operations
 
-    /// Starts a process running [`live`], unless the machine already has one.
+    /// Starts a process running a node, unless the machine already has one.
     fn start(self: &Arc<Self>, id: NodeId, form: bool) {
         let boot = self.machines().next_boot();
         let mut state = self.place(id).lock();
