@@ -415,6 +415,27 @@ tests:
         eval_time: 20m
         exp_samples: []
 
+  - name: Work that keeps being rejected, although its shard moves
+    interval: 1m
+    input_series:
+      - series: 'up{job="duractor", instance="a"}'
+        values: 1+0x20
+      - series: 'duractor_work_failing{job="duractor", instance="a"}'
+        values: 0 2 2 2 0+0x20
+      - series: 'duractor_work_failing{job="duractor", instance="b"}'
+        values: 0 0 0 0 2+0x6 0+0x20
+    promql_expr_test:
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples: []
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - {labels: '{alertname="DuractorWorkFailing"}', value: 1}
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples: []
+
   - name: Quarantined runs, and activities that are stuck, down or only flaky
     interval: 1m
     input_series:

@@ -247,6 +247,14 @@ groups:
           summary: "Calls to the activity {{ $labels.activity }} keep failing."
           runbook_url: docs/operating/runbooks.md#duractoractivityfailing
 
+      - alert: DuractorWorkFailing
+        expr: sum by (job) (duractor_work_failing) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} deliveries or reminders keep being rejected."
+          runbook_url: docs/operating/runbooks.md#duractorworkfailing
+
       - alert: DuractorDeliveriesAbandoned
         expr: sum by (job) (increase(duractor_deliveries_abandoned_total[15m])) > 0
         labels: {severity: warning}

@@ -334,7 +334,7 @@ enum ApiCommand {
         #[command(subcommand)]
         command: WorkflowsCommand,
     },
-    /// List or retry abandoned deliveries
+    /// List or end failing deliveries and reminders, and retry abandoned deliveries
     Deliveries {
         #[command(subcommand)]
         command: Option<DeliveriesCommand>,

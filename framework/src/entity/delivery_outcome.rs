@@ -53,8 +53,8 @@ struct OutcomeFields {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DeliveryError {
-    /// The receiver rejected every attempt, and the delivery was dead-lettered. The command was not
-    /// executed, unless `reason` says otherwise.
+    /// The delivery was abandoned, for example because an operator ended it or the receiver is
+    /// erased. The command was not executed, unless `reason` says otherwise.
     #[error("the delivery was abandoned: {reason}")]
     GivenUp {
         /// The last error from the receiver's node.

@@ -186,7 +186,7 @@ macro_rules! parts {
         /// The reply is discarded; use [`deliver_then`](Self::deliver_then) to receive it. A
         /// rejection by the receiver's business rules is a reply, and completes the delivery. If
         /// the receiver cannot handle the command, for example because it does not know it or the
-        /// handler fails, the delivery is dead-lettered after
+        /// handler fails, the delivery waits for a release that can, unless you set
         /// [`delivery_attempts`](crate::EntitySettings::delivery_attempts). See
         /// [`EntityRef::pending_work`](crate::EntityRef::pending_work).
         ///

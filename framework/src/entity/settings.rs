@@ -96,16 +96,15 @@ pub struct EntitySettings {
     /// another, and fails with [`AskError::LimitReached`](crate::AskError::LimitReached). Defaults
     /// to 64.
     pub reminders: usize,
-    /// The number of times that a delivery or a reminder's command can be rejected before it is
-    /// abandoned. Defaults to 20, which takes about two minutes.
-    ///
-    /// A command is abandoned after fewer rejections if it has been failing for that long. The time
-    /// that a delivery waits behind an abandoned one counts. Each attempt above 20 adds 10 seconds.
+    /// The number of times that the command of a delivery, its outcome or a reminder can be
+    /// rejected before it is abandoned. Defaults to `u32::MAX`, so that the work waits until a
+    /// release executes it or an operator [ends](crate::inspect::Inspector::end_work) it. Set a
+    /// limit only if the work may be lost. 20 attempts take about two minutes.
     ///
     /// Only failures that a retry is unlikely to fix count as rejections, such as an unknown
-    /// command or a failing handler. A reminder or a delivery outcome whose command this release
-    /// cannot decode waits for a release that can. So does a delivery, while members report
-    /// different values of `node.version`.
+    /// command or a failing handler. The count starts again when the node restarts or the shard
+    /// moves. A reminder or a delivery outcome whose command this release cannot decode always
+    /// waits for a release that can.
     pub delivery_attempts: u32,
     /// Whether entities that are in memory are restarted automatically after a node restart, or on
     /// the new node after a move. Defaults to `false`.
@@ -189,7 +188,7 @@ impl Default for EntitySettings {
             outbox: 1000,
             senders: 10_000,
             reminders: 64,
-            delivery_attempts: 20,
+            delivery_attempts: u32::MAX,
             remember: false,
             ask_timeout: Duration::from_secs(5),
             restart_min: Duration::from_millis(100),

@@ -13,6 +13,7 @@ pub(crate) mod dispatch;
 pub(crate) mod encryption;
 pub(crate) mod entity_ref;
 pub(crate) mod error;
+pub(crate) mod failing_work;
 pub(crate) mod feeds;
 pub(crate) mod handoff;
 pub(crate) mod history;

@@ -50,6 +50,7 @@ use crate::{
     runtime::{
         clock_watch::ClockWatch,
         command_counters::CommandCounters,
+        failing_work::{FailingWork, ShardFailures},
         feeds::Feeds,
         lineage_watch::LineageWatch,
         memory_budget::{MemoryBudget, Resize},
@@ -161,8 +162,7 @@ pub(crate) trait DynRegistry: Send + Sync {
 /// A callback that receives the result of adding an entity to the wakeup index.
 pub(crate) type IndexCallback = Box<dyn FnOnce(Result<(), AskError>) + Send>;
 
-/// The scheduler of wakeups for entities with background work, in the shards that this node owns. A
-/// `work` value is opaque to everything but its entity.
+/// The scheduler of wakeups for entities with background work, in the shards that this node owns.
 pub(crate) trait WakeupScheduler: Send + Sync {
     /// Records in the journal that the shard's owner must wake the entity no later than `due` or,
     /// with `remember`, start it immediately.
@@ -189,21 +189,22 @@ pub(crate) trait WakeupScheduler: Send + Sync {
 
     /// Records that the entity needs no wakeup before `due`, or none at all.
     fn leave(&self, entity: &EntityId, shard: ShardId, due: Option<Timestamp>, forget: bool);
-
-    /// Records the rejection of a work item, given as its number and sort. Returns for how long it
-    /// has been failing, also in earlier incarnations.
-    fn rejected(&self, entity: &EntityId, shard: ShardId, work: (u64, u8)) -> Duration;
 }
 
 /// This node's ownership state for a shard.
 pub(crate) struct Shard {
     pub(crate) hold: ShardOwnership,
     pub(crate) runs: Arc<SingletonTracker>,
+    pub(crate) failures: ShardFailures,
 }
 
 impl Shard {
     pub(crate) fn new(shard: ShardId) -> Self {
-        Self { hold: ShardOwnership::new(shard), runs: Arc::default() }
+        Self {
+            hold: ShardOwnership::new(shard),
+            runs: Arc::default(),
+            failures: ShardFailures::default(),
+        }
     }
 }
 
@@ -428,6 +429,19 @@ impl NodeContext {
     /// Returns a shard, or `None` before the node has started.
     pub(crate) fn shard(&self, shard: ShardId) -> Option<&Shard> {
         self.shards.get()?.get_or_grow(shard, || self.map.count(), Shard::new)
+    }
+
+    /// Returns the oldest `limit` of the rejected commands that this node retries, and their number.
+    pub(crate) fn failing_work(&self, limit: usize) -> (Vec<FailingWork>, usize) {
+        let (mut oldest, mut total) = (Vec::new(), 0);
+        for shard in (0..self.map.count()).filter_map(|shard| self.shard(ShardId(shard))) {
+            let (found, count) = shard.failures.rejected(limit);
+            oldest.extend(found);
+            total += count;
+        }
+        oldest.sort_by_key(|it| it.since);
+        oldest.truncate(limit);
+        (oldest, total)
     }
 
     /// Calls `start` for every shard, now and whenever a split creates one. Dropping the returned

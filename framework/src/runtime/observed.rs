@@ -19,8 +19,6 @@ pub(crate) struct Observed {
     pub(crate) quarantined: Arc<Listing<EntityId, (Arc<str>, Timestamp)>>,
     /// The entities that wait for a transaction's decision, and since when this node knows it.
     pub(crate) prepared: Arc<Listing<EntityId, (TxId, Timestamp)>>,
-    /// The last error of each delivery that is being retried, by its sender and number.
-    pub(crate) delivery_errors: Arc<Listing<(EntityId, u64), String>>,
     /// The number of times that an entity was quarantined.
     pub(crate) quarantines: AtomicU64,
     /// The number of deliveries that were abandoned.

@@ -25,10 +25,6 @@ impl EventSourced for Sender {
     type Event = Sent;
     type Commands = (Send,);
 
-    fn settings(&self) -> EntitySettings {
-        EntitySettings::default().delivery_attempts(3)
-    }
-
     fn apply(state: &mut u64, _: &Sent) {
         *state += 1;
     }
@@ -38,10 +34,8 @@ handler!(Sender, Send, |_, _, _| {
     Effect::persist(Sent::Once).deliver::<Counter, _>("box", Add { by: 1 }).no_reply()
 });
 
-async fn cluster(place: &Place, node: u32, version: &str) -> Cluster {
-    let mut config = place.config(node);
-    config.node.version = version.into();
-    let parts = place.parts_of(config);
+async fn cluster(place: &Place, node: u32) -> Cluster {
+    let parts = place.parts_of(place.config(node));
     let started = match node {
         1 => Cluster::bootstrap_with(parts).await,
         _ => Cluster::start_with(parts).await,
@@ -55,13 +49,9 @@ async fn cluster(place: &Place, node: u32, version: &str) -> Cluster {
 /// node 2, which knows the kind, takes over.
 ///
 /// Returns the numbers of delivered and dead-lettered letters.
-async fn sent_to_an_older_node(older: &str, newer: &str) -> (i64, u64) {
+async fn sent_to_an_older_node() -> (i64, u64) {
     let place = Place::new(1);
-    let clusters = [
-        cluster(&place, 1, older).await,
-        cluster(&place, 2, newer).await,
-        cluster(&place, 3, newer).await,
-    ];
+    let clusters = [cluster(&place, 1).await, cluster(&place, 2).await, cluster(&place, 3).await];
     place.settled(3).await;
     let mut nodes = vec![place.entities(&clusters[0]).register(Sender).start().await.unwrap()];
     for cluster in &clusters[1..] {
@@ -117,18 +107,10 @@ async fn member_that_last_ran_an_older_release_blocks_nothing_and_can_return() {
 mod slow {
     use super::*;
 
-    /// A delivery that its receiver does not know waits for as long as the members run different
-    /// releases.
+    /// A delivery that its receiver does not know waits, even if `node.version` is not set.
     #[tokio::test(start_paused = true)]
     #[ignore = "slow; .ci/full runs it"]
     async fn delivery_waits_for_release_that_knows_it() {
-        assert_eq!(sent_to_an_older_node("1.0.0", "1.1.0").await, (1, 0));
-    }
-
-    /// If all members run the same release, the sender learns that the delivery cannot be handled.
-    #[tokio::test(start_paused = true)]
-    #[ignore = "slow; .ci/full runs it"]
-    async fn delivery_unknown_to_every_release_is_dead_lettered() {
-        assert_eq!(sent_to_an_older_node("1.0.0", "1.0.0").await, (0, 1));
+        assert_eq!(sent_to_an_older_node().await, (1, 0));
     }
 }

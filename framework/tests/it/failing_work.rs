@@ -1,8 +1,9 @@
 //! Tests that accepted work which fails, waits or piles up harms only itself.
 
-use std::panic::resume_unwind;
+use std::{cell::Cell, panic::resume_unwind};
 
 use duractor::activity::{ActivitySettings, Attempt, Finished};
+use duractor::inspect::{Ending, WorkName};
 use duractor::testing::take_visits;
 
 use self::Step::*;
@@ -22,6 +23,8 @@ enum Step {
     PanicInHandler,
     PanicInApply,
     PanicIfClosed,
+    /// Panics during a [`BadRelease`].
+    PanicIfBad,
     StashIfClosed,
     Deliver(String, Vec<Step>),
     /// Delivers a script, and follows the one in its reply.
@@ -62,6 +65,31 @@ impl EventSourced for Worker {
     }
 }
 
+thread_local! {
+    /// The number of panics that the current bad release has caused, if there is one.
+    static BAD_RELEASE: Cell<Option<u32>> = const { Cell::new(None) };
+}
+
+/// A release with a bug, which is fixed when this is dropped.
+struct BadRelease;
+
+impl BadRelease {
+    fn deploy() -> Self {
+        BAD_RELEASE.set(Some(0));
+        Self
+    }
+
+    fn take_panics(&self) -> u32 {
+        BAD_RELEASE.replace(Some(0)).unwrap()
+    }
+}
+
+impl Drop for BadRelease {
+    fn drop(&mut self) {
+        BAD_RELEASE.set(None);
+    }
+}
+
 /// Panics without printing anything.
 fn panic_if(condition: bool) {
     if condition {
@@ -84,6 +112,7 @@ where
             PanicInApply => events.push(Noted("poison".into())),
             PanicInHandler => panic_if(true),
             PanicIfClosed => panic_if(is_closed(notes)),
+            PanicIfBad => panic_if(BAD_RELEASE.replace(BAD_RELEASE.get().map(|n| n + 1)).is_some()),
             Reply(steps) => replied.clone_from(steps),
             _ => {}
         }
@@ -169,41 +198,138 @@ async fn serves(node: &Node, seconds: u64) {
     }
 }
 
-/// Makes `count` senders on `node` deliver a failing command to `a`, and checks that all are
-/// abandoned within that many seconds.
-async fn deliveries_end(node: &Node, failure: &Step, count: usize, seconds: u64) {
+/// Makes `count` senders on `node` deliver a failing command to `a`, and checks that all wait and
+/// are listed after that many seconds.
+async fn deliveries_wait(node: &Node, failure: &Step, count: usize, seconds: u64) {
     let senders = Vec::from_iter((0..count).map(|n| n.to_string()));
     for sender in &senders {
         run(node, sender, [Deliver("a".into(), vec![failure.clone()])]).await;
     }
-    serves(node, 100).await;
-    assert_eq!(work(node, "0").await, (1, 0), "{failure:?} is abandoned too early");
-    serves(node, seconds - 100).await;
+    serves(node, seconds).await;
     for sender in &senders {
-        assert_eq!(work(node, sender).await, (0, 1), "{failure:?} from {sender} of {count}");
+        assert_eq!(work(node, sender).await, (1, 0), "{failure:?} from {sender} of {count}");
     }
+    assert_eq!(node.inspect().failing_work(1).await.total, count);
 }
 
 #[tokio::test(start_paused = true)]
-async fn panicking_deliveries_are_abandoned_while_the_receiver_serves() {
+async fn panicking_deliveries_wait_while_the_receiver_serves() {
     for (failure, count) in [(PanicInHandler, 3), (PanicInApply, 3), (PanicInHandler, 100)] {
         let node = start(World::new().builder(), defaults()).await;
-        deliveries_end(&node, &failure, count, 130).await;
+        deliveries_wait(&node, &failure, count, 130).await;
         finish(node).await;
     }
 }
 
 /// One round of attempts takes longer than the timeout of an attempt.
 #[tokio::test(start_paused = true)]
-async fn panicking_deliveries_are_abandoned_although_recovery_is_slow() {
+async fn receiver_serves_although_each_failing_delivery_costs_a_slow_recovery() {
     for (failure, seconds) in [(PanicInHandler, 130), (PanicInApply, 200)] {
         let world = World::new();
         let load_time = |id: &EntityId| (id.key() == "a").then_some(millis(150));
         let slow = SlowSnapshots { store: world.snapshots.clone(), load_time, read: None };
         let node = start(world.builder().snapshots(Arc::new(slow)), defaults()).await;
-        deliveries_end(&node, &failure, 100, seconds).await;
+        deliveries_wait(&node, &failure, 100, seconds).await;
         finish(node).await;
     }
+}
+
+/// Gives the entities `s`, `r` and `o` a delivery, a reminder and an outcome that fail during a bad
+/// release.
+async fn begin_work(node: &Node) {
+    let script = |text: &str| vec![PanicIfBad, Note(text.into())];
+    run(node, "s", [Deliver("a".into(), script("first")), Deliver("a".into(), note("second"))])
+        .await;
+    run(node, "r", [Remind("soon".into(), 1, script("reminder"))]).await;
+    run(node, "o", [Request("b".into(), vec![Reply(script("outcome"))])]).await;
+}
+
+/// Work waits for the fix with few attempts, and is listed while its entity is passivated.
+#[tokio::test(start_paused = true)]
+async fn work_takes_effect_once_a_bad_release_is_fixed() {
+    let node = start(World::new().builder(), defaults().idle_timeout(secs(5))).await;
+    let release = BadRelease::deploy();
+    begin_work(&node).await;
+    sleep(secs(600)).await;
+    release.take_panics();
+    sleep(secs(3_000)).await;
+    let panics = release.take_panics();
+    assert!((30..=75).contains(&panics), "{panics} attempts in 50 minutes");
+    let mut least = usize::MAX;
+    for _ in 0..6 {
+        sleep(secs(10)).await;
+        least = least.min(active::<Worker>(&node));
+        assert_eq!(node.inspect().local_failing_work(0).total, 3);
+    }
+    assert_eq!(least, 1, "only the entity that holds a reply stays in memory");
+    drop(release);
+    sleep(secs(301)).await;
+    assert_eq!(node.inspect().local_failing_work(0).total, 0);
+    assert_eq!(notes(&node, "a").await, ["first", "second"]);
+    assert_eq!(notes(&node, "r").await, ["reminder"]);
+    assert_eq!(notes(&node, "o").await, ["outcome"]);
+    finish(node).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn operator_ends_work_that_keeps_failing() {
+    for idle_timeout in [secs(5), secs(3_600)] {
+        let node = start(World::new().builder(), defaults().idle_timeout(idle_timeout)).await;
+        let _release = BadRelease::deploy();
+        begin_work(&node).await;
+        run(&node, "q", [Request("a".into(), vec![PanicIfBad])]).await;
+        sleep(secs(400)).await;
+        let inspector = node.inspect();
+        let failing = inspector.failing_work(10).await.items;
+        assert_eq!(failing.len(), 4);
+        for it in failing {
+            for expected in [Ending::Ended, Ending::NotFound] {
+                let ending = inspector.end_work(&it.entity, it.work.clone(), "hopeless").await;
+                assert_eq!(ending.unwrap(), expected, "{it:?}");
+            }
+        }
+        sleep(SECOND).await;
+        assert_eq!(inspector.failing_work(10).await.total, 0);
+        for (key, dead) in [("s", 1), ("r", 0), ("o", 1), ("q", 1)] {
+            assert_eq!(work(&node, key).await, (0, dead), "{key}");
+        }
+        assert_eq!(notes(&node, "a").await, ["second"]);
+        assert_eq!(notes(&node, "q").await, ["no reply"]);
+        let letters = worker(&node, "s").pending_work().await.unwrap().dead_letters;
+        assert_mentions(&letters[0].1, &["hopeless", "poison"]);
+        finish(node).await;
+    }
+}
+
+/// A stashed delivery may still be executed, so its sender must not be told that it was abandoned.
+#[tokio::test(start_paused = true)]
+async fn operator_cannot_end_a_delivery_that_is_not_rejected() {
+    let node = start(World::new().builder(), defaults()).await;
+    run(&node, "a", note("closed")).await;
+    let script = vec![StashIfClosed, Reply(note("reply"))];
+    run(&node, "s", [Request("a".into(), script)]).await;
+    sleep(secs(20)).await;
+    let sender = worker(&node, "s");
+    let delivery = WorkName::Delivery(sender.pending_work().await.unwrap().deliveries[0].number);
+    let ending = node.inspect().end_work(sender.id(), delivery, "impatient").await;
+    assert_eq!(ending.unwrap(), Ending::StillPending);
+    assert_eq!(node.inspect().failing_work(1).await.total, 0);
+    run(&node, "a", note("open")).await;
+    sleep(secs(20)).await;
+    assert_eq!(notes(&node, "s").await, ["reply"]);
+    finish(node).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn replaced_reminder_is_no_longer_listed_as_failing() {
+    let node = start(World::new().builder(), defaults().idle_timeout(secs(5))).await;
+    run(&node, "a", [Remind("r".into(), 1, vec![PanicInHandler])]).await;
+    sleep(secs(400)).await;
+    assert_eq!(node.inspect().local_failing_work(0).total, 1);
+    run(&node, "a", [Remind("r".into(), 3_600, Vec::new())]).await;
+    sleep(secs(31)).await;
+    assert_eq!(node.inspect().local_failing_work(0).total, 0);
+    finish(node).await;
 }
 
 /// Starts two nodes, of which the second runs only the shard of `a`.
@@ -217,24 +343,24 @@ async fn two_nodes(settings: EntitySettings) -> MockCluster {
 }
 
 #[tokio::test(start_paused = true)]
-async fn panicking_deliveries_from_another_node_are_abandoned() {
+async fn panicking_deliveries_from_another_node_wait() {
     let pair = two_nodes(defaults()).await;
-    deliveries_end(&pair.nodes[0], &PanicInApply, 10, 130).await;
+    deliveries_wait(&pair.nodes[0], &PanicInApply, 10, 130).await;
     pair.finish().await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn own_failing_work_ends_while_other_work_continues() {
+async fn own_failing_work_waits_while_other_work_continues() {
     type Work = fn(String, Vec<Step>) -> Step;
-    let kinds: [(Work, u64); 5] = [
-        (|name, steps| Remind(name, 1, steps), 0),
+    let kinds: [(Work, usize); 5] = [
+        (|name, steps| Remind(name, 1, steps), 70),
         (|name, steps| Timer(name, 1, steps), 0),
         (|name, steps| Request(name, vec![Reply(steps)]), 70),
         // These wait for each other.
         (|_, steps| Request("b".into(), vec![Reply(steps)]), 70),
         (|_, steps| Deliver("a".into(), steps), 70),
     ];
-    for (n, (kind, dead)) in kinds.into_iter().enumerate() {
+    for (n, (kind, pending)) in kinds.into_iter().enumerate() {
         let node = start(World::new().builder(), defaults()).await;
         let failure = |n: usize| if n.is_multiple_of(10) { PanicInApply } else { PanicInHandler };
         run(&node, "a", (0..70).map(|n| kind(n.to_string(), vec![failure(n)]))).await;
@@ -244,7 +370,7 @@ async fn own_failing_work_ends_while_other_work_continues() {
         serves(&node, 4).await;
         assert_eq!(notes(&node, "a").await, ["call", "timer", "reminder"], "kind {n}");
         serves(&node, 135).await;
-        assert_eq!(work(&node, "a").await, (0, dead), "kind {n}");
+        assert_eq!(work(&node, "a").await, (pending, 0), "kind {n}");
         finish(node).await;
     }
 }
@@ -261,21 +387,21 @@ async fn failing_results_of_calls_back_off() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reminder_whose_batch_the_journal_rejects_is_abandoned() {
+async fn reminder_whose_batch_the_journal_rejects_waits() {
     let world = World::new();
     let node = start(world.builder(), defaults()).await;
-    run(&node, "a", [Remind("r".into(), 1, note("r")), Timer("t".into(), 125, note("t"))]).await;
+    run(&node, "a", [Remind("r".into(), 1, note("r")), Timer("t".into(), 250, note("t"))]).await;
     let entity = worker(&node, "a").id().clone();
-    world.journal.fail_appends(20, JournalError::InvalidBatch { entity, reason: "no".into() });
-    serves(&node, 130).await;
-    assert_eq!((work(&node, "a").await, notes(&node, "a").await), ((0, 0), vec!["t".into()]));
+    world.journal.fail_appends(25, JournalError::InvalidBatch { entity, reason: "no".into() });
+    serves(&node, 255).await;
+    assert_eq!(notes(&node, "a").await, ["r", "t"]);
     finish(node).await;
 }
 
 /// The count of a delivery's rejections outlives its sender's incarnation.
 #[tokio::test(start_paused = true)]
-async fn delivery_is_abandoned_although_its_sender_keeps_passivating() {
-    let node = start(World::new().builder(), defaults()).await;
+async fn limit_of_attempts_holds_although_its_sender_keeps_passivating() {
+    let node = start(World::new().builder(), defaults().delivery_attempts(20)).await;
     run(&node, "s", [Deliver("a".into(), vec![PanicInHandler])]).await;
     for _ in 0..13 {
         serves(&node, 10).await;

@@ -126,7 +126,7 @@ handler!(Bell, Echo, |_, echo, cx| {
     effect.no_reply()
 });
 
-/// An entity kind that no node registers.
+/// An entity kind that nodes usually do not register.
 struct Quiet;
 
 #[derive(Command)]
@@ -357,6 +357,25 @@ async fn outcome_waits_for_release_that_knows_it() {
     sleep(20 * SECOND).await;
     assert_eq!(stage(&node, "one").await, Stage::Done);
     assert_eq!(wallet(&node).await, (0, 1), "charged once");
+    finish(node).await;
+}
+
+/// A command that the receiver's release does not know waits for one that does.
+#[tokio::test(start_paused = true)]
+async fn delivery_waits_for_release_that_knows_it() {
+    let (world, wall) = (World::new(), wall_clock());
+    let builder = world.builder().env(env_with(wall.clone())).register(Bell::default());
+    let node = builder.start().await.unwrap();
+    bell(&node, "a").ask(Misdeliver { times: 8 }).await.unwrap();
+    sleep(secs(600)).await;
+    let work = bell(&node, "a").pending_work().await.unwrap();
+    assert_eq!((work.deliveries.len(), work.dead), (8, 0));
+    node.kill().await;
+    let builder = world.builder().env(env_with(wall)).register(Bell::default());
+    let node = builder.register(Quiet).start().await.unwrap();
+    sleep(SECOND).await;
+    let work = bell(&node, "a").pending_work().await.unwrap();
+    assert_eq!((work.deliveries.len(), work.dead), (0, 0));
     finish(node).await;
 }
 

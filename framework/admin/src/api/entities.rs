@@ -11,8 +11,11 @@
 //! | `GET /entities/{kind}/{key}/timeline` | as for `events` | [`EntityEvents`] |
 //! | `POST /entities/{kind}/{key}/release` | [`Reason`](super::Reason) | [`Released`] |
 //! | `POST /entities/{kind}/{key}/deliveries/retry` | [`RetryRequest`] | [`Retries`] |
+//! | `POST /entities/{kind}/{key}/deliveries/fail` | [`FailDeliveryRequest`] | [`WorkEnded`] |
+//! | `POST /entities/{kind}/{key}/reminders/fail` | [`FailReminderRequest`] | [`WorkEnded`] |
 //! | `POST /entities/{kind}/{key}/delete` | [`Reason`](super::Reason) | [`Deleted`] |
 //! | `GET /quarantine` | `after`, `limit` | [`QuarantinePage`] |
+//! | `GET /deliveries/failing` | `limit` | [`FailingList`] |
 //! | `GET /deliveries/abandoned` | `after`, `limit` | [`AbandonedPage`] |
 //!
 //! `state` and `events` need the `payloads` permission, and the changes need the operator role.
@@ -257,9 +260,73 @@ pub struct Delivery {
     /// When the delivery was created.
     pub since_ms: u64,
     /// The error of the last attempt, shortened if the user lacks the `payloads` permission. It is
-    /// null until an attempt fails, and again after the sender has left memory or moved.
+    /// null until an attempt fails, and again after a restart or a shard move.
     #[serde(default)]
     pub last_error: Option<String>,
+}
+
+/// The deliveries, outcomes and reminders that were rejected and are being retried.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct FailingList {
+    /// The oldest of them.
+    pub failing: Vec<Failing>,
+    /// The number of all.
+    pub total: u64,
+    /// The shards that did not reply.
+    pub unreachable: Vec<ShardProblem>,
+}
+
+/// A delivery, an outcome or a reminder that was rejected and is being retried.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct Failing {
+    /// The entity that made the delivery or set the reminder.
+    pub from: EntityName,
+    /// The delivery's number, or null for a reminder.
+    pub number: Option<u64>,
+    /// The reminder's name, or null for a delivery or its outcome.
+    pub reminder: Option<String>,
+    /// The entity that rejects the command.
+    pub to: EntityName,
+    /// The command's name.
+    pub command: String,
+    /// When the shard's current owner saw the first rejection.
+    pub since_ms: u64,
+    /// The number of rejections since then.
+    pub rejections: u32,
+    /// The last error, shortened if the user lacks the `payloads` permission.
+    pub last_error: String,
+}
+
+/// A request to end a delivery that keeps being rejected.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct FailDeliveryRequest {
+    /// Why the change is made. The sender receives it in the delivery's outcome.
+    #[serde(default)]
+    pub reason: String,
+    /// The delivery's number.
+    pub number: u64,
+}
+
+/// A request to end a reminder that keeps being rejected.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct FailReminderRequest {
+    /// Why the change is made.
+    #[serde(default)]
+    pub reason: String,
+    /// The reminder's name.
+    pub name: String,
+}
+
+/// The result of ending deliveries or a reminder.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct WorkEnded {
+    /// What was done.
+    pub message: String,
 }
 
 /// An abandoned delivery.

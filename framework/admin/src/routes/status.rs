@@ -12,7 +12,7 @@ use futures_util::future::join;
 
 use super::{
     directory::directory_state,
-    entities::quarantine_problem,
+    entities::{failing_work_problem, quarantine_problem},
     lineage::lineage_status,
     node_of,
     probes::{is_disk_full, node_readiness, readiness},
@@ -177,6 +177,7 @@ impl Answer for GetView {
         problems.extend(super::encryption::problems(&context, &node));
         problems.extend(context.policy().problems.iter().cloned());
         problems.extend(quarantine_problem(&node));
+        problems.extend(failing_work_problem(&node));
         let projections = node.projections().local_problems().into_iter();
         problems.extend(projections.map(|problem| problem + "; see `duractor projections`"));
         let sources = node.sources().local_problems().into_iter();

@@ -1,15 +1,15 @@
-//! Work that needs an operator: quarantined entities, abandoned deliveries and failing calls.
+//! Work that needs an operator: quarantined entities, and failing deliveries, reminders and calls.
 
 use clap::Subcommand;
 use duractor_admin::api::{
-    AbandonedPage, CallChanged, CallPage, CallRequest, QuarantinePage, Released, Retries,
-    RetryRequest,
+    AbandonedPage, CallChanged, CallPage, CallRequest, FailDeliveryRequest, FailReminderRequest,
+    FailingList, QuarantinePage, Released, Retries, RetryRequest, WorkEnded,
 };
 
 use super::{
     Confirmed, Remote, Why,
     entities::{Entity, tenant_name},
-    paging::{Extent, Page, Paging},
+    paging::{Extent, Page, Paging, note_skipped},
 };
 use crate::{
     client::Route,
@@ -36,6 +36,30 @@ pub(crate) enum QuarantineCommand {
 pub(crate) enum DeliveriesCommand {
     /// List the abandoned deliveries (the default)
     List(Paging),
+    /// List the deliveries, outcomes and reminders that keep being rejected
+    Failing {
+        /// The most that are listed [default: 100]
+        #[arg(long)]
+        limit: Option<usize>,
+    },
+    /// Attempt a failing delivery once more, and abandon it if it is rejected
+    Fail {
+        #[command(flatten)]
+        sender: Entity,
+        /// The delivery's number
+        number: u64,
+        #[command(flatten)]
+        flags: Confirmed,
+    },
+    /// Attempt a failing reminder once more, and abandon that occurrence if it is rejected
+    FailReminder {
+        #[command(flatten)]
+        entity: Entity,
+        /// The reminder's name
+        name: String,
+        #[command(flatten)]
+        flags: Confirmed,
+    },
     /// Send an entity's abandoned deliveries again
     Retry {
         #[command(flatten)]
@@ -129,6 +153,24 @@ impl Remote<'_> {
             DeliveriesCommand::List(paging) => {
                 self.show_pages(Route::api("deliveries/abandoned"), paging, show_abandoned).await
             }
+            DeliveriesCommand::Failing { limit } => {
+                self.show(Route::api("deliveries/failing").query("limit", limit), show_failing)
+                    .await
+            }
+            DeliveriesCommand::Fail { sender, number, flags } => {
+                let warning = "The delivery will not take effect, or its outcome will be dropped.";
+                self.out.confirm(flags.yes, warning, "yes")?;
+                let request = FailDeliveryRequest { reason: flags.why.text(), number };
+                self.change_and_show(sender.route(&["deliveries", "fail"]), request, show_ended)
+                    .await
+            }
+            DeliveriesCommand::FailReminder { entity, name, flags } => {
+                let warning = "This occurrence of the reminder will never take effect.";
+                self.out.confirm(flags.yes, warning, "yes")?;
+                let request = FailReminderRequest { reason: flags.why.text(), name };
+                self.change_and_show(entity.route(&["reminders", "fail"]), request, show_ended)
+                    .await
+            }
             DeliveriesCommand::Retry { sender, number, force, flags } => {
                 let warning = "A forced retry may take effect twice.";
                 self.out.confirm(flags.yes || !force, warning, "yes")?;
@@ -172,6 +214,28 @@ fn show_calls(out: &Output, pages: &[CallPage]) {
     });
     let header = ["TENANT", "KIND", "KEY", "NUMBER", "ACTIVITY", "SINCE", "FAILURES", "LAST ERROR"];
     out.table(header, rows, "No pending calls.");
+}
+
+fn show_ended(out: &Output, ended: &WorkEnded) {
+    out.line(&ended.message);
+}
+
+fn show_failing(out: &Output, all: &FailingList) {
+    let rows = all.failing.iter().map(|it| {
+        let work = match it.number {
+            Some(number) => format!("delivery {number}"),
+            None => format!("reminder {}", it.reminder.as_deref().unwrap_or_default()),
+        };
+        let (from, to, since) = (&it.from, entity_name(&it.to), time(it.since_ms));
+        let tenant = tenant_name(from.tenant.as_ref());
+        row![tenant, from.kind, from.key, work, to, it.command, since, it.last_error]
+    });
+    let header = ["TENANT", "KIND", "KEY", "WORK", "TO", "COMMAND", "SINCE", "LAST ERROR"];
+    out.table(header, rows, "No failing deliveries or reminders.");
+    note_skipped(out, &all.unreachable);
+    if all.total > all.failing.len() as u64 {
+        out.note(format!("There are {} in all: raise --limit.", all.total));
+    }
 }
 
 fn show_abandoned(out: &Output, pages: &[AbandonedPage]) {

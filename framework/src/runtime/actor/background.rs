@@ -16,7 +16,7 @@ use std::{
 };
 
 use duractor_journal::{EntityId, JournalError, ShardId, Timestamp};
-use tokio::sync::oneshot;
+use tokio::{sync::oneshot, time::Instant};
 
 use super::{
     Halt, Incarnation,
@@ -33,7 +33,10 @@ use crate::{
             timetable::{Cursor, Slot},
         },
     },
-    runtime::mailbox::{Mailbox, Notice, WorkOutcome},
+    runtime::{
+        failing_work::WorkKey,
+        mailbox::{Mailbox, Notice, WorkOutcome},
+    },
     sharding::ownership::ShardOwnership,
     support::task::{AbortOnDrop, spawn},
 };
@@ -44,7 +47,7 @@ const REWAKE_DELAY: Duration = Duration::from_millis(200);
 /// the entity of a parked call earlier, as soon as it has capacity.
 const LEFT_WORK_DELAY: Duration = Duration::from_secs(600);
 
-/// The delay before waking an entity that was passivated while its work was backing off.
+/// The shortest delay before waking an entity that was passivated while its work was backing off.
 const BACKOFF_WAKEUP_DELAY: Duration = Duration::from_secs(10);
 
 /// An incarnation's background work. Allocates nothing until there is some.
@@ -68,8 +71,6 @@ struct Inner {
     seen: u64,
     /// The receivers whose delivery has ended, so that their next one can start.
     freed: Vec<EntityId>,
-    /// For each receiver, the number up to which deliveries have waited behind an abandoned one.
-    delayed: BTreeMap<EntityId, u64>,
     reminder_cursor: Cursor,
     /// The reminders that are due and have not been started, in the order in which they fire.
     overdue: BTreeSet<Slot>,
@@ -79,7 +80,7 @@ struct Inner {
     /// The calls that may have to start although the cursor has passed them.
     unchecked_calls: BTreeSet<u64>,
     running: BTreeMap<WorkItem, AbortOnDrop>,
-    /// The work that only another release can handle, and the calls that wait for a wakeup.
+    /// The calls that wait for a wakeup.
     left: BTreeSet<WorkItem>,
     turns: Arc<DeliveryLimits>,
     /// For each call that is running, its control and the value of `wakeups` at its start.
@@ -209,6 +210,7 @@ impl Incarnation {
     /// Updates the wakeup index as the incarnation is passivated with everything committed.
     /// `forget` means that it asked not to be restarted automatically.
     pub(super) fn update_wakeup_index(&mut self, forget: bool) {
+        self.forget_ended_failures();
         let Some(core) = &self.core else { return };
         let forget = forget && self.mailbox.kind.settings().remember;
         let due = core.meta().due();
@@ -221,13 +223,44 @@ impl Incarnation {
         // If the entity was asked to passivate in the middle of work, it is woken again
         // immediately.
         if self.is_only_backing_off() && !forget {
-            scheduler.postpone(id, shard, BACKOFF_WAKEUP_DELAY);
+            scheduler.postpone(id, shard, self.time_to_retry().max(BACKOFF_WAKEUP_DELAY));
         } else if has_left && !self.background_work.is_busy() {
             scheduler.postpone(id, shard, LEFT_WORK_DELAY);
         } else if forget || (known && due != Some(Timestamp(0))) {
             scheduler.leave(id, shard, due, forget);
         } else if known {
             scheduler.recheck(id, shard, Duration::ZERO);
+        }
+    }
+
+    /// Returns the time until the first of the running work items is retried, or 0 if unknown.
+    fn time_to_retry(&self) -> Duration {
+        let shard = self.mailbox.kind.shared.shard(self.mailbox.shard());
+        let (Some(core), Some(inner), Some(shard)) =
+            (&self.core, &self.background_work.inner, shard)
+        else {
+            return Duration::ZERO;
+        };
+        let failures = shard.failures.lock();
+        let retry_at = |key: WorkKey| Some(failures.get(&(self.mailbox.id.clone(), key))?.retry_at);
+        let times = inner.running.keys().map(|work_item| match work_item {
+            WorkItem::To(receiver) => {
+                let (number, _) = core.meta().outbox()?.next_to(receiver)?;
+                retry_at(WorkKey::Delivery(number)).or_else(|| retry_at(WorkKey::Outcome(number)))
+            }
+            WorkItem::Reminder(id) => retry_at(WorkKey::Reminder(*id)),
+            WorkItem::Realign | WorkItem::Call(_) => None,
+        });
+        let first = times.min().flatten();
+        first.map_or(Duration::ZERO, |at| at.saturating_duration_since(Instant::now()))
+    }
+
+    /// Forgets the failures of work that has ended without its task, such as a cancelled reminder.
+    fn forget_ended_failures(&self) {
+        if let Some(core) = &self.core
+            && let Some(shard) = self.mailbox.kind.shared.shard(self.mailbox.shard())
+        {
+            shard.failures.retain(&self.mailbox.id, |key| key.is_pending(core.meta()));
         }
     }
 
@@ -323,6 +356,7 @@ impl Incarnation {
 
     /// Handles a wakeup, which means that work is due or that this node has taken over the shard.
     pub(super) fn woken(&mut self) {
+        self.forget_ended_failures();
         let Some(core) = &mut self.core else { return };
         if core.meta().due().is_none() {
             let settled = core.pipeline().is_empty() && !self.background_work.is_busy();
@@ -351,12 +385,7 @@ impl Incarnation {
         if let Some(inner) = &mut self.background_work.inner {
             let mut is_left = done == WorkOutcome::Left;
             match &work_item {
-                WorkItem::To(receiver) => {
-                    inner.freed.push(receiver.clone());
-                    if done == WorkOutcome::Abandoned {
-                        inner.delayed.insert(receiver.clone(), inner.committed.delivery);
-                    }
-                }
+                WorkItem::To(receiver) => inner.freed.push(receiver.clone()),
                 WorkItem::Reminder(id) => inner.awaited = inner.awaited.filter(|it| it != id),
                 // The reminder may have moved to before the cursor.
                 WorkItem::Realign => inner.reminder_cursor = Cursor::default(),
@@ -400,20 +429,12 @@ impl Incarnation {
         let added = outbox.pending().range(unseen).map(|(_, pending)| pending.to.clone());
         for receiver in mem::take(&mut inner.freed).into_iter().chain(added) {
             let next = outbox.next_to(&receiver).filter(|(number, _)| *number <= committed);
-            let delayed_to = inner.delayed.get(&receiver);
-            let is_delayed = next.zip(delayed_to).is_some_and(|((number, _), to)| number <= *to);
-            if !is_delayed {
-                inner.delayed.remove(&receiver);
-            }
             let Some((number, pending)) = next else { continue };
             let work_item = WorkItem::To(receiver);
-            if inner.left.contains(&work_item) {
-                continue;
-            }
             if let Entry::Vacant(free) = inner.running.entry(work_item.clone()) {
                 let (mailbox, turns) = (self.mailbox.clone(), inner.turns.clone());
                 let metadata = core.meta().delivery_metadata(number);
-                let work = deliver(mailbox, turns, (number, pending.clone()), metadata, is_delayed);
+                let work = deliver(mailbox, turns, (number, pending.clone()), metadata);
                 free.insert(begin(&self.mailbox, self.generation, work_item, work));
             }
         }
@@ -434,8 +455,7 @@ impl Incarnation {
         {
             inner.overdue.pop_first();
             let work_item = WorkItem::Reminder(id);
-            let is_started =
-                inner.running.contains_key(&work_item) || inner.left.contains(&work_item);
+            let is_started = inner.running.contains_key(&work_item);
             let due = reminders.get(id).filter(|(_, it)| it.due <= now && !is_started);
             let Some((name, reminder)) = due else { continue };
             let (mailbox, generation) = (self.mailbox.clone(), self.generation);

@@ -85,7 +85,10 @@ enum End {
     /// A handler requested passivation, or the entity is deleted and has no work left.
     Passivate,
     /// A command failed. The incarnation continues once it has recovered its state again.
-    Rollback(String),
+    Rollback {
+        failure: String,
+        is_reported: bool,
+    },
     /// The incarnation failed and cannot continue.
     Crash(String),
     /// The entity was erased, so nothing more may be saved.

@@ -7,8 +7,9 @@
 use std::{mem, sync::Arc};
 
 use duractor_journal::Timestamp;
+use tokio::time::sleep;
 
-use super::work::{BACKOFF, CallHooks, back_off};
+use super::work::{BACKOFF, CallHooks, rest};
 use crate::{
     entity::{
         context::Context,
@@ -59,7 +60,9 @@ pub(super) async fn realign(mailbox: Arc<Mailbox>) -> WorkOutcome {
             return WorkOutcome::Ended;
         }
         tracing::debug!(entity = %mailbox.id, %error, "failed to move work back; retrying");
-        back_off(backoff.advance(), Some(&mailbox.backing_off)).await;
+        let delay = backoff.advance();
+        let _resting = rest(&mailbox, delay);
+        sleep(delay).await;
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{End, Incarnation, recover_state};
-use crate::entity::{erased_effect::BoxEnvelope, error::AskError};
+use crate::entity::{erased_effect::BoxEnvelope, error::AskError, system_state::Origin};
 
 /// The time after a rollback during which a panic in a handler causes no other. A handler can
 /// change the state only through interior mutability, and a recovery may be slow.
@@ -26,7 +26,12 @@ impl Incarnation {
         }
         let is_recent = self.rolled_back.is_some_and(|at| at.elapsed() < QUIET_PERIOD);
         if !(core.crashed_in_handler() && is_recent) {
-            self.end = End::Rollback(reason);
+            // The task that retries such work logs its first failure.
+            let is_retried = matches!(
+                envelope.options().origin.as_deref(),
+                Some(Origin::Delivery { .. } | Origin::Outcome { .. } | Origin::Reminder { .. })
+            );
+            self.end = End::Rollback { failure: reason, is_reported: is_retried };
         }
         if self.mailbox.note_failure(&envelope, &error) {
             // Another owner may have executed the delivery, which must not be abandoned then.
@@ -38,15 +43,17 @@ impl Incarnation {
 
     /// Returns whether a rollback is due and nothing is in flight.
     pub(super) fn can_roll_back(&mut self) -> bool {
-        matches!(self.end, End::Rollback(_))
+        matches!(self.end, End::Rollback { .. })
             && self.core.as_mut().is_some_and(|it| it.pipeline().is_empty() && !it.is_considering())
     }
 
     /// Replaces the state with the stored one. If that is impossible, the incarnation crashes, and
     /// the next one deals with the cause.
     pub(super) async fn recover_again(&mut self) {
-        let End::Rollback(failure) = &self.end else { return };
-        tracing::warn!(entity = %self.mailbox.id, failure, "entity failed; restarting it");
+        let End::Rollback { failure, is_reported } = &self.end else { return };
+        if !is_reported {
+            tracing::warn!(entity = %self.mailbox.id, failure, "entity failed; restarting it");
+        }
         let crash = End::Crash(failure.clone());
         let recovered = recover_state(&self.mailbox).await;
         if !self.is_owner() {

@@ -43,13 +43,13 @@ impl Incarnation {
                 // The entity is not at fault, so its restart backoff does not grow.
                 self.mailbox.failures.store(0, Relaxed);
             }
-            let may_continue = matches!(self.end, End::No | End::Rollback(_));
+            let may_continue = matches!(self.end, End::No | End::Rollback { .. });
             self.end = match error {
                 // The node is about to learn of the change. Until then, the next incarnation would
                 // get the same error.
                 JournalError::NotLeader { .. } | JournalError::StaleEpoch { .. } => End::Deposed,
                 error if may_continue && is_batch_rejected(error) => {
-                    End::Rollback(error.to_string())
+                    End::Rollback { failure: error.to_string(), is_reported: false }
                 }
                 error => End::Crash(error.to_string()),
             };
@@ -57,7 +57,7 @@ impl Incarnation {
         let end = mem::replace(&mut self.end, End::No);
         let is_ending =
             !matches!(end, End::No) || (self.mailbox.is_suspending() && !core.is_held());
-        if is_ending && !matches!(end, End::Rollback(_)) {
+        if is_ending && !matches!(end, End::Rollback { .. }) {
             self.mailbox.put_back(core.take_stash().into_iter());
             self.end_timers(matches!(end, End::No));
         }
@@ -76,7 +76,7 @@ impl Incarnation {
                     self.leave_shard();
                 }
             }
-            End::Rollback(_) => self.end = end,
+            End::Rollback { .. } => self.end = end,
             End::Passivate => {
                 self.refresh_snapshot();
                 self.save_deferred_snapshot();

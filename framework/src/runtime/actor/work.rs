@@ -13,7 +13,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use duractor_journal::{JournalError, Timestamp};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::{
@@ -21,7 +20,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-pub(crate) use super::attempts::BACKOFF;
+pub(crate) use super::attempts::{BACKOFF, is_rejection};
 use super::{attempts::Attempts, remote_backlog};
 use crate::{
     entity::{
@@ -41,6 +40,7 @@ use crate::{
     net::framing::short,
     runtime::{
         dispatch::dispatch,
+        failing_work::{WorkKey, WorkName},
         mailbox::{Mailbox, WorkOutcome},
         node_context::NodeContext,
         system_commands::note,
@@ -110,14 +110,13 @@ impl CallControl {
 /// An entity may be passivated while its work backs off for at least this long.
 const PASSIVATION_THRESHOLD: Duration = Duration::from_secs(1);
 
-/// Sleeps before a retry. If `resting` is given, the entity may be passivated during a long delay.
-pub(super) async fn back_off(delay: Duration, resting: Option<&AtomicUsize>) {
-    let _guard = resting.filter(|_| delay >= PASSIVATION_THRESHOLD).map(BackoffGuard::begin);
-    sleep(delay).await;
+/// Lets the entity be passivated until the guard is dropped, if the delay before a retry is long.
+pub(super) fn rest(mailbox: &Mailbox, delay: Duration) -> Option<BackoffGuard<'_>> {
+    (delay >= PASSIVATION_THRESHOLD).then(|| BackoffGuard::begin(&mailbox.backing_off))
 }
 
 /// A guard that counts a work item as backing off.
-struct BackoffGuard<'a>(&'a AtomicUsize);
+pub(super) struct BackoffGuard<'a>(&'a AtomicUsize);
 
 impl<'a> BackoffGuard<'a> {
     fn begin(resting: &'a AtomicUsize) -> Self {
@@ -170,22 +169,19 @@ pub(crate) async fn may_begin(mailbox: &Mailbox) -> bool {
     }
 }
 
-/// Sends a delivery to its receiver, and records its completion or outcome. `is_delayed` means that
-/// it has waited behind a delivery that was abandoned.
+/// Sends a delivery to its receiver, and records its completion or outcome.
 pub(super) async fn deliver(
     mailbox: Arc<Mailbox>,
     turns: Arc<DeliveryLimits>,
     (number, pending): (u64, Pending),
     metadata: Metadata,
-    is_delayed: bool,
 ) -> WorkOutcome {
     if !may_begin(&mailbox).await {
         return WorkOutcome::Ended;
     }
     let settings = mailbox.kind.settings();
-    let delayed_since = is_delayed.then_some(pending.since);
-    let mut attempts = Attempts::new(delayed_since);
-    let mut backoff = BACKOFF;
+    let work = (WorkKey::Delivery(number), WorkName::Delivery(number));
+    let mut attempts = Attempts::new(&mailbox, work, &pending.to, &pending.call.command);
     let mut is_first = true;
     let origin = Origin::Delivery {
         from: mailbox.id.clone(),
@@ -193,7 +189,6 @@ pub(super) async fn deliver(
         since: pending.since,
         wants_reply: pending.then.is_some(),
     };
-    let mut last_error = None;
     let outcome = loop {
         // The semaphore is never closed.
         let permit = if is_first { &turns.first } else { &turns.again }.acquire().await;
@@ -223,36 +218,21 @@ pub(super) async fn deliver(
             error,
             AskError::Forgotten { .. } | AskError::Erased { .. } | AskError::DeliveryForbidden
         );
-        // During an upgrade, another node's release may know the command, or the receiver's soon
-        // will.
-        let waits = is_unreadable(&error) && mailbox.kind.shared.mixed_versions.load(Relaxed);
-        let entity = &mailbox.id;
-        let to = &pending.to;
-        let command = &pending.call.command;
-        if is_final || (is_rejection(&error) && !waits && attempts.reject(&mailbox, &origin)) {
-            tracing::error!(%entity, %to, command, number, %error, "delivery abandoned; it will not be retried");
-            shared.observed.abandoned.fetch_add(1, Relaxed);
-            break Err(short(&error));
+        match if is_final { Err(short(&error)) } else { attempts.failed(&error) } {
+            Ok(delay) => {
+                let _resting = rest(&mailbox, delay);
+                attempts.wait(delay).await;
+            }
+            Err(reason) => {
+                let (entity, to, command) = (&mailbox.id, &pending.to, &pending.call.command);
+                tracing::error!(%entity, %to, command, number, reason, "delivery abandoned; it will not be retried");
+                shared.observed.abandoned.fetch_add(1, Relaxed);
+                break Err(reason);
+            }
         }
-        tracing::warn!(%entity, %to, command, number, %error, "delivery failed; retrying");
-        let errors = &shared.observed.delivery_errors;
-        last_error.replace(errors.add((entity.clone(), number), short(&error)));
-        // Passivation would lose the count of rejections.
-        back_off(backoff.advance(), (attempts.rejected == 0).then_some(&mailbox.backing_off)).await;
     };
-    let is_abandoned = outcome.is_err();
-    match record(&mailbox, (number, &pending), outcome, metadata, delayed_since).await {
-        WorkOutcome::Ended if is_abandoned => WorkOutcome::Abandoned,
-        done => done,
-    }
-}
-
-/// Returns whether the receiver was reached and rejected the command, so that retrying is unlikely
-/// to help. Damaged data does not count: the sender waits until it is repaired.
-pub(crate) fn is_rejection(error: &AskError) -> bool {
-    let is_damaged =
-        matches!(error, AskError::Quarantined { .. } | AskError::Journal(JournalError::Corrupt(_)));
-    !is_damaged && !error.is_transient()
+    attempts.end();
+    record(&mailbox, (number, &pending), outcome, metadata).await
 }
 
 async fn record(
@@ -260,7 +240,6 @@ async fn record(
     (number, pending): (u64, &Pending),
     outcome: Result<Bytes, String>,
     metadata: Metadata,
-    delayed_since: Option<Timestamp>,
 ) -> WorkOutcome {
     let given_up = outcome.as_ref().err().cloned();
     let origin = Origin::Outcome { number, given_up };
@@ -270,7 +249,8 @@ async fn record(
         Err(error) => return abandon(mailbox, origin, &error.to_string()).await,
     };
     let call = Call { command: then.command.clone(), version: then.version, payload };
-    handle(mailbox, origin, (call, metadata), Attempts::new(delayed_since), &|| ()).await
+    let work = (WorkKey::Outcome(number), WorkName::Delivery(number));
+    handle(mailbox, origin, (call, metadata), work, &|| ()).await
 }
 
 /// Fires a reminder. Calls `on_failure` if the later reminders should no longer wait for it.
@@ -286,45 +266,43 @@ pub(super) async fn remind(
     }
     tracing::debug!(entity = %mailbox.id, name, "a reminder is due");
     let origin = Origin::Reminder { id, given_up: None };
-    handle(&mailbox, origin, command, Attempts::new(None), &on_failure).await
+    let work = (WorkKey::Reminder(id), WorkName::Reminder(name));
+    handle(&mailbox, origin, command, work, &on_failure).await
 }
 
-/// Has the entity handle one of its own commands, retrying until it succeeds or clearly cannot.
+/// Has the entity handle one of its own commands, retrying until it succeeds or is abandoned.
 async fn handle(
     mailbox: &Arc<Mailbox>,
     origin: Origin,
     (call, metadata): (Call, Metadata),
-    mut attempts: Attempts,
+    work: (WorkKey, WorkName),
     on_failure: &(dyn Fn() + Sync),
 ) -> WorkOutcome {
-    let mut backoff = BACKOFF;
+    let mut attempts = Attempts::new(mailbox, work, &mailbox.id, &call.command);
     while let Err(error) = offer(mailbox, &origin, &call, &metadata).await {
         if mailbox.kind.shared.closed_error().is_some() {
             return WorkOutcome::Ended;
         }
-        let entity = &mailbox.id;
-        let command = &call.command;
-        if is_unreadable(&error) {
-            tracing::error!(%entity, command, %error, "this release cannot decode a reminder or \
-                                                       delivery outcome; leaving it for another \
-                                                       release");
-            return WorkOutcome::Left;
-        }
-        if is_rejection(&error) && attempts.reject(mailbox, &origin) {
-            return abandon(mailbox, origin, &short(&error)).await;
-        }
         // An effect may be unavailable until the cluster is upgraded. Other transient errors, such
         // as a full disk, affect the later reminders too.
-        let is_unavailable = matches!(error, AskError::Unavailable { .. });
-        if attempts.rejected > 0 || (is_unavailable && backoff.delay == backoff.max) {
+        let is_unavailable = matches!(error, AskError::Unavailable { .. }) && attempts.is_slow();
+        let delay = match attempts.failed(&error) {
+            Ok(delay) => delay,
+            Err(reason) => {
+                attempts.end();
+                return abandon(mailbox, origin, &reason).await;
+            }
+        };
+        if is_rejection(&error) || is_unavailable {
             on_failure();
         }
-        tracing::warn!(%entity, command, %error, "handling a reminder or delivery outcome \
-                                                  failed; retrying");
-        // The reply in a delivery outcome may exist only in memory.
-        let may_passivate = attempts.rejected == 0 && matches!(origin, Origin::Reminder { .. });
-        back_off(backoff.advance(), may_passivate.then_some(&mailbox.backing_off)).await;
+        // The reply in a delivery outcome may exist only in memory. That is of no use if only
+        // another release can handle it.
+        let may_passivate = matches!(origin, Origin::Reminder { .. }) || is_unreadable(&error);
+        let _resting = may_passivate.then(|| rest(mailbox, delay));
+        attempts.wait(delay).await;
     }
+    attempts.end();
     WorkOutcome::Ended
 }
 
@@ -360,8 +338,7 @@ async fn abandon(mailbox: &Arc<Mailbox>, origin: Origin, reason: &str) -> WorkOu
         Origin::Reminder { id, .. } => Origin::Reminder { id, given_up },
         other => other,
     };
-    record_completion(mailbox, origin).await;
-    WorkOutcome::Abandoned
+    record_completion(mailbox, origin).await
 }
 
 /// Records that a work item is complete.
@@ -383,21 +360,5 @@ pub(crate) async fn record_completion(mailbox: &Arc<Mailbox>, origin: Origin) ->
             }
         }
         sleep(backoff.advance()).await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use duractor_journal::EntityId;
-
-    use super::*;
-
-    #[test]
-    fn full_disk_is_not_a_rejection() {
-        let full = JournalError::DiskFull { message: "f".into() };
-        assert!(!is_rejection(&AskError::Journal(full)));
-        assert!(!is_rejection(&AskError::Journal(JournalError::corrupt("file", 3, "w"))));
-        let (entity, reason) = (EntityId::new("order", "17").expect("valid"), "r".to_owned());
-        assert!(is_rejection(&AskError::Journal(JournalError::InvalidBatch { entity, reason })));
     }
 }

@@ -84,11 +84,9 @@ impl ractor::Message for Wake {}
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WorkOutcome {
     Ended,
-    /// The item has ended because it kept failing.
-    Abandoned,
     /// The item is a reminder that has failed. It is retried, but the later ones need not wait.
     Failing,
-    /// This release cannot handle the item, or it is a call that waits for a wakeup.
+    /// The item is a call that waits for a wakeup.
     Left,
 }
 

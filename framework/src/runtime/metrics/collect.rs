@@ -92,6 +92,7 @@ pub(super) fn all(
     }
     out.gauge(names::QUARANTINED, shared.observed.quarantined.count() as u64);
     out.counter(names::QUARANTINES, shared.observed.quarantines.load(Relaxed));
+    out.gauge(names::FAILING_WORK, shared.failing_work(0).1 as u64);
     out.counter(names::ABANDONED, shared.observed.abandoned.load(Relaxed));
     out.counter(names::DELETIONS, shared.observed.deletions.load(Relaxed));
     out.gauge(names::NODE_FAILED, shared.has_failed());

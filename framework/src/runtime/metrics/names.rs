@@ -48,6 +48,8 @@ names! {
     CACHE_BYTES = "duractor_store_cache_bytes": "Encoded size of the cached keys and values.";
     QUARANTINED = "duractor_entities_quarantined": "Entities that are quarantined.";
     QUARANTINES = "duractor_quarantines_total": "Times that an entity was quarantined.";
+    FAILING_WORK = "duractor_work_failing":
+        "Deliveries, outcomes and reminders that were rejected and are being retried.";
     ABANDONED = "duractor_deliveries_abandoned_total": "Deliveries that were abandoned.";
     ACTIVITY_ATTEMPTS = "duractor_activity_attempts_total": "Attempts of calls to an activity.";
     ACTIVITY_FAILURES = "duractor_activity_failures_total": "Attempts that failed or timed out.";

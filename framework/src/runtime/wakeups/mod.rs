@@ -190,11 +190,4 @@ impl WakeupScheduler for Wakeups {
         };
         self.ask(shard, leave, Box::new(done));
     }
-
-    fn rejected(&self, entity: &EntityId, shard: ShardId, work: (u64, u8)) -> Duration {
-        let (Some(of), Some(shared)) = (self.of(shard), self.shared.upgrade()) else {
-            return Duration::ZERO;
-        };
-        of.book().rejected(entity, work, shared.millis(Instant::now()))
-    }
 }

@@ -14,8 +14,6 @@ use crate::support::{clock_step::ClockStep, task::Backoff};
 const RECHECK_MS: u64 = 30_000;
 /// The delay after a failed wakeup.
 const BACKOFF: Backoff = Backoff::from_millis(100, 30_000);
-/// The time without a rejection after which a work item no longer counts as failing.
-const FAILING_MS: u64 = 120_000;
 /// The longest wait for a wall-clock time, because wall clocks can jump.
 const CLOCK_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -25,8 +23,6 @@ struct WakeupTimes {
     due: Option<Timestamp>,
     recheck: Option<u64>,
     failures: u32,
-    /// The times of the first and the latest rejection of each failing work item.
-    rejections: BTreeMap<(u64, u8), (u64, u64)>,
 }
 
 /// The entities to wake.
@@ -143,18 +139,6 @@ impl WakeupQueue {
         let due =
             self.due.first().map(|(due, _)| due.since(wall).min(CLOCK_POLL_INTERVAL.max(pause)));
         [recheck, due].into_iter().flatten().min()
-    }
-
-    /// Records the rejection of a work item, and returns for how long it has been failing.
-    pub(super) fn rejected(&mut self, id: &EntityId, work: (u64, u8), now: u64) -> Duration {
-        let rejections = &mut self.plans.entry(id.clone()).or_default().rejections;
-        let is_recent = |(_, latest): &(u64, u64)| now <= latest + FAILING_MS;
-        while rejections.first_key_value().is_some_and(|(_, times)| !is_recent(times)) {
-            rejections.pop_first();
-        }
-        let first = rejections.remove(&work).filter(is_recent).map_or(now, |(first, _)| first);
-        rejections.insert(work, (first, now));
-        Duration::from_millis(now.saturating_sub(first))
     }
 }
 

@@ -13,7 +13,7 @@ use super::{ShardWakeups, WakeupQueue, Wakeups, entity::Entries};
 use crate::{
     entity::error::AskError,
     runtime::{
-        node_context::{NodeContext, OwnershipGuard},
+        node_context::{NodeContext, OwnershipGuard, Shard},
         system_commands::inspect,
     },
     support::clock_step::{ClockStep, StepDetector},
@@ -49,7 +49,7 @@ pub(crate) async fn run_wakeups(
     shard: ShardId,
     empty_epoch: Option<Term>,
 ) {
-    let Some(hold) = shared.shard(shard).map(|shard| &shard.hold) else { return };
+    let Some(Shard { hold, failures, .. }) = shared.shard(shard) else { return };
     let Some(of) = wakeups.of(shard) else { return };
     loop {
         let epoch = tokio::select! {
@@ -66,6 +66,7 @@ pub(crate) async fn run_wakeups(
         }
         // The next owner rebuilds the queue from the index.
         *of.book() = WakeupQueue::default();
+        failures.lock().clear();
     }
 }
 
@@ -165,7 +166,12 @@ async fn wake(shared: &NodeContext, wakeups: &Wakeups, of: &ShardWakeups, mut st
                 }
                 let now = shared.millis(Instant::now());
                 match result {
-                    Err(AskError::Erased { .. }) => of.book().remove(&id),
+                    Err(AskError::Erased { .. }) => {
+                        of.book().remove(&id);
+                        if let Some(shard) = shared.shard(shared.map.of(&id)) {
+                            shard.failures.retain(&id, |_| false);
+                        }
+                    }
                     result => of.book().woken(&id, result.is_ok(), now),
                 }
             }

@@ -9,8 +9,8 @@ use futures_util::future::BoxFuture;
 use super::{
     delete,
     model::{
-        CallChange, EntityInfo, EventContents, EventInfo, EventPage, EventRange, KindInfo, Listed,
-        Quarantine, StateInfo,
+        CallChange, Ending, EntityInfo, EventContents, EventInfo, EventPage, EventRange, KindInfo,
+        Listed, Quarantine, StateInfo,
     },
     owner,
     wire::{EventHeader, InspectShard, Query, Reply, StoredEvents, StoredState},
@@ -23,6 +23,7 @@ use crate::{
     },
     runtime::{
         dispatch,
+        failing_work::{FailingWork, WorkName},
         node_context::{AllKinds, NodeContext},
         remote_inspect,
         wakeups::shard_address,
@@ -90,6 +91,13 @@ impl Inspector {
             total += 1;
             total <= limit
         });
+        Listed { items, total, gaps: Vec::new() }
+    }
+
+    /// Lists this node's part of [`failing_work`](Self::failing_work).
+    #[must_use]
+    pub fn local_failing_work(&self, limit: usize) -> Listed<FailingWork> {
+        let (items, total) = self.shared.failing_work(limit);
         Listed { items, total, gaps: Vec::new() }
     }
 }
@@ -256,6 +264,27 @@ impl Inspector {
         force: bool,
     ) -> Result<Option<Vec<(u64, Retry)>>, AskError> {
         let query = Query::Retry { entity: entity.clone(), number, force };
+        self.ask(self.shard_of(entity), query).await?.parse()
+    }
+
+    /// Ends a delivery or reminder that keeps being rejected. It gets one more attempt at once, and
+    /// is abandoned only if that is rejected too. This waits for about 2 seconds at most.
+    ///
+    /// An abandoned delivery can be [retried](Self::retry_deliveries). Its outcome is
+    /// [`GivenUp`](crate::entities::DeliveryError::GivenUp) with `reason`, and is dropped if the
+    /// sender rejects it. A repeating reminder continues with its next occurrence.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a command to the entity, and with [`AskError::UnknownCommand`] if the shard's
+    /// owner has not registered the kind. It is safe to repeat.
+    pub async fn end_work(
+        &self,
+        entity: &EntityId,
+        work: WorkName,
+        reason: &str,
+    ) -> Result<Ending, AskError> {
+        let query = Query::EndWork { entity: entity.clone(), work, reason: reason.to_owned() };
         self.ask(self.shard_of(entity), query).await?.parse()
     }
 

@@ -20,6 +20,7 @@ use super::{
 };
 use crate::{
     entity::error::AskError,
+    runtime::failing_work::FailingWork,
     services::coordination::{HolderInfo, Holding},
     support::task::deadline,
 };
@@ -37,6 +38,18 @@ impl Inspector {
         let total = replies.iter().map(|(_, total)| total).sum();
         let mut items: Vec<_> = replies.into_iter().flat_map(|(items, _)| items).collect();
         items.sort_by(|a, b| a.entity.cmp(&b.entity));
+        items.truncate(limit);
+        Listed { items, total, gaps }
+    }
+
+    /// Lists the oldest `limit` deliveries, outcomes and reminders that were rejected and are being
+    /// retried. After a restart or a shard move, each is listed once it has been rejected again.
+    pub async fn failing_work(&self, limit: usize) -> Listed<FailingWork> {
+        let query = Query::Failing { limit };
+        let (replies, gaps) = self.ask_all::<(Vec<FailingWork>, usize)>(query).await;
+        let total = replies.iter().map(|(_, total)| total).sum();
+        let mut items: Vec<_> = replies.into_iter().flat_map(|(items, _)| items).collect();
+        items.sort_by_key(|it| it.since);
         items.truncate(limit);
         Listed { items, total, gaps }
     }

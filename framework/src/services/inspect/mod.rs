@@ -5,6 +5,7 @@
 
 mod cursor;
 mod delete;
+mod ending;
 mod inspector;
 mod lists;
 mod model;
@@ -20,7 +21,7 @@ pub use self::{
     cursor::{Cursor, InvalidCursor},
     inspector::Inspector,
     model::{
-        Abandoned, CallChange, CallInfo, EntityInfo, EventContents, EventInfo, EventPage,
+        Abandoned, CallChange, CallInfo, Ending, EntityInfo, EventContents, EventInfo, EventPage,
         EventRange, Gap, KindInfo, Listed, LockInfo, Quarantine, Scanned, ScheduleInfo,
         SingletonInfo, StateInfo, TenantInfo, TransactionInfo, WorkInfo,
     },
@@ -35,6 +36,7 @@ pub(crate) use self::{
 };
 pub use crate::{
     entity::system_state::retry::{Retry, RetryRisk},
+    runtime::failing_work::{FailingWork, WorkName},
     services::{
         schedule::Occurrences,
         schemas::{ShapeOf, StoredShape},

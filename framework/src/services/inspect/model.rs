@@ -105,7 +105,7 @@ pub struct WorkInfo {
     pub reminders: Vec<PendingReminder>,
     /// The id of the transaction for which the entity is prepared, if any.
     pub transaction: Option<String>,
-    /// The last error of each pending delivery that has failed since its sender was loaded, by
+    /// The last error of each pending delivery that has failed on the shard's current owner, by
     /// number. An error can quote a payload; see [`redact`](crate::inspect::redact).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub delivery_errors: BTreeMap<u64, String>,
@@ -172,6 +172,19 @@ pub enum CallChange {
         /// The reason that the entity receives.
         reason: String,
     },
+}
+
+/// The result of an operator's [end](crate::inspect::Inspector::end_work) of a delivery or reminder.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Ending {
+    /// The work was abandoned, or its last attempt succeeded.
+    Ended,
+    /// No attempt was rejected in time, or the sender has yet to handle the outcome. For example,
+    /// the receiver is unreachable, or the work is not due or waits behind other work.
+    StillPending,
+    /// The entity has no such pending work.
+    NotFound,
 }
 
 /// An entity's state.

@@ -7,7 +7,7 @@ use futures_util::{StreamExt, future::join_all};
 use tokio::time::{Instant, timeout_at};
 
 use super::{
-    delete,
+    delete, ending,
     model::{
         Abandoned, CallChange, CallInfo, EntityInfo, Quarantine, ScheduleInfo, SingletonInfo,
         TransactionInfo, WorkInfo,
@@ -33,6 +33,7 @@ use crate::{
     net::framing::short,
     runtime::{
         actor::detached,
+        failing_work::WorkKey,
         node_context::NodeContext,
         service::Inbound,
         system_commands::{change_call, retry_delivery},
@@ -110,6 +111,14 @@ pub(super) async fn answer(
             };
             Reply::of(&change_call(&kind, &entity, (number, stop), until).await?)
         }
+        Query::Failing { limit } => {
+            Reply::of(&shared.shard(shard).ok_or(AskError::ShuttingDown)?.failures.rejected(limit))
+        }
+        Query::EndWork { entity, work, reason } => {
+            let unknown = || AskError::unknown_command(entity.kind(), InspectShard::NAME);
+            let kind = shared.registry(entity.kind()).ok_or_else(unknown)?;
+            Reply::of(&ending::end(&kind, &entity, (work, short(reason))).await?)
+        }
         Query::Tenants { after } => Reply::of(&scan::count_tenants(journal, shard, after).await?),
         Query::Retry { entity, number, force } => {
             Reply::of(&retry(shared, shard, &entity, (number, force), until).await?)
@@ -163,12 +172,14 @@ async fn describe(
         let pending_total = deliveries.len();
         deliveries.truncate(MAX_LISTED);
         reminders.truncate(MAX_LISTED);
-        let errors = shared.observed.delivery_errors.select(|(from, number), error| {
-            let is_listed = from == entity && deliveries.iter().any(|it| it.number == *number);
-            is_listed.then(|| (*number, error.clone()))
-        });
+        let error_of = |number: u64| {
+            let failures = shared.shard(shard)?.failures.lock();
+            let keys = [WorkKey::Delivery(number), WorkKey::Outcome(number)];
+            let failure = keys.into_iter().find_map(|key| failures.get(&(entity.clone(), key)))?;
+            Some((number, failure.work.error.clone()))
+        };
         WorkInfo {
-            delivery_errors: errors.into_iter().collect(),
+            delivery_errors: deliveries.iter().filter_map(|it| error_of(it.number)).collect(),
             deliveries,
             pending_total,
             abandoned: stored::abandoned(entity, &state),

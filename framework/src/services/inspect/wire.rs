@@ -13,7 +13,7 @@ use super::{
     cursor::Cursor,
     model::{CallChange, EventRange},
 };
-use crate::{Command, codec::json::Json, entity::error::AskError};
+use crate::{Command, codec::json::Json, entity::error::AskError, runtime::failing_work::WorkName};
 
 /// A query about one shard. It is addressed to the shard's wakeup index, the only entity known to
 /// be in every shard.
@@ -55,6 +55,10 @@ pub(super) enum Query {
     Calls { from: Cursor, limit: usize },
     /// Whether the call is pending.
     ChangeCall { entity: EntityId, number: u64, change: CallChange },
+    /// The oldest `FailingWork`, and the number of all in the shard.
+    Failing { limit: usize },
+    /// `Ending`.
+    EndWork { entity: EntityId, work: WorkName, reason: String },
 }
 
 /// The number of each tenant's entities in a part of a shard.

@@ -5,6 +5,7 @@ mod contents;
 mod coordination;
 mod delete;
 mod erasure;
+mod failing;
 mod kinds;
 mod projections;
 mod query;
@@ -22,6 +23,7 @@ use duractor::{
     tenant::Tenant,
 };
 
+pub(super) use self::failing::failing_work_problem;
 use crate::{
     api::{
         AbandonedDelivery, Delivery, EntityName, EntitySummary, Quarantined, Reminder, ShardProblem,
@@ -36,6 +38,7 @@ pub(super) fn register(registry: &mut Registry) {
     coordination::register(registry);
     delete::register(registry);
     erasure::register(registry);
+    failing::register(registry);
     kinds::register(registry);
     projections::register(registry);
     query::register(registry);

@@ -1,6 +1,6 @@
-//! Quarantines and abandoned deliveries.
+//! Quarantines, and failing and abandoned deliveries.
 
-use duractor::Event;
+use duractor::{Context, Effect, Event, Handle};
 
 use super::{Post, PostTracked, Posted, SECRET, Senders, all_pages, restart, with_all};
 use crate::prelude::*;
@@ -83,6 +83,46 @@ async fn pending_delivery_shows_its_last_error() {
     let redacted = served.get_as(Some("viewer-token"), path).await.body;
     let error = &redacted["deliveries"][0]["last_error"];
     assert!(error.as_str().unwrap().contains("withheld"), "{error}");
+    served.node.shutdown().await;
+}
+
+/// A sender with the default settings.
+struct Patient;
+
+impl duractor::EventSourced for Patient {
+    const KIND: &'static str = "patient";
+    type State = ();
+    type Event = Posted;
+    type Commands = (PostTracked,);
+
+    fn apply((): &mut (), _: &Posted) {}
+}
+
+impl Handle<PostTracked> for Patient {
+    fn handle(&self, (): &(), post: PostTracked, _: &Context) -> Effect<Self, ()> {
+        Effect::nothing().deliver::<super::Boxes, _>("1", Note(post.0)).no_reply()
+    }
+}
+
+#[tokio::test]
+async fn failing_delivery_is_reported_until_an_operator_ends_it() {
+    let served = standalone(&[], |node| with_all(node).register(Patient)).await;
+    served.node.entity::<Patient>("a").unwrap().ask(PostTracked(SECRET.into())).await.unwrap();
+    let path = "/api/v1/deliveries/failing";
+    let failing = served.until(path, |it| it["total"] == 1).await["failing"][0].take();
+    assert!(failing["last_error"].as_str().unwrap().contains(SECRET), "{failing}");
+    assert_eq!(metric(&served, "duractor_work_failing").await, 1.0);
+    for (path, expected) in [(path, "crashed"), ("/api/v1/cluster/problems", "being rejected: 1")] {
+        let body = served.get_as(Some("viewer-token"), path).await.body.to_string();
+        assert!(body.contains(expected) && !body.contains(SECRET), "{body}");
+    }
+    for status in [200, 404] {
+        let request = json!({ "number": failing["number"] });
+        let reply = served.post("/api/v1/entities/patient/a/deliveries/fail", request).await;
+        assert_eq!(reply.status, status, "{reply:?}");
+    }
+    assert_eq!(metric(&served, "duractor_work_failing").await, 0.0);
+    assert_eq!(served.get("/api/v1/entities/patient/a").await["abandoned_total"], 1);
     served.node.shutdown().await;
 }
 

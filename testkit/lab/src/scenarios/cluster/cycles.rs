@@ -40,8 +40,8 @@ impl EventSourced for Relay {
     fn apply((): &mut (), _: &Hopped) {}
 
     fn settings(&self) -> EntitySettings {
-        // The final check reads all events, and no delivery may be abandoned.
-        let settings = self.settings.clone().delete_events(false).delivery_attempts(u32::MAX);
+        // The final check reads all events.
+        let settings = self.settings.clone().delete_events(false);
         settings.outbox(self.cycle.outbox).mailbox(self.cycle.mailbox)
     }
 }

@@ -148,7 +148,6 @@ impl Plan {
     /// Returns the settings of a kind that deletes the events behind its snapshots.
     pub(crate) fn settings(&self) -> EntitySettings {
         let settings = EntitySettings::default().entity_keys(self.entity_keys);
-        let settings = settings.delivery_attempts(u32::MAX);
         settings.snapshot_every(self.snapshot_every).keep_snapshots(1).delete_events(true)
     }
 }

@@ -10,8 +10,6 @@ pub(in crate::scenarios::cluster) fn register(
 ) -> NodeBuilder {
     let settings = settings.clone().dedup_count(0);
     let watch = Watch(settings.clone().remember(true));
-    // Never abandon a delivery, however severe the faults.
-    let settings = settings.delivery_attempts(u32::MAX);
     builder.register(Sender(settings.clone())).register(Receiver(settings)).register(watch)
 }
 
