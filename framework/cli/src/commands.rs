@@ -334,7 +334,7 @@ enum ApiCommand {
         #[command(subcommand)]
         command: WorkflowsCommand,
     },
-    /// List or end failing deliveries and reminders, and retry abandoned deliveries
+    /// List or end failing deliveries and reminders, and retry or discard abandoned deliveries
     Deliveries {
         #[command(subcommand)]
         command: Option<DeliveriesCommand>,

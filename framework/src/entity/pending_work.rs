@@ -7,8 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::entity::system_state::{
     SystemState,
-    outbox::{DeadLetter, MIN_DEAD_LETTERS, Pending},
+    outbox::{DeadLetter, Pending},
 };
+
+const LISTED_DEAD_LETTERS: usize = 16;
 
 /// An entity's pending deliveries, reminders and calls, and its dead-lettered deliveries. Returned
 /// by [`EntityRef::pending_work`](crate::EntityRef::pending_work).
@@ -93,7 +95,7 @@ impl PendingWork {
             all.deliveries = pending.map(|(number, it)| delivery(*number, it)).collect();
             all.dead = outbox.dead();
             let letters =
-                outbox.letters().skip(outbox.letters().len().saturating_sub(MIN_DEAD_LETTERS));
+                outbox.letters().skip(outbox.letters().len().saturating_sub(LISTED_DEAD_LETTERS));
             let encoded = |it: &DeadLetter| (delivery(it.number, &it.pending), it.reason.clone());
             all.dead_letters = letters.map(encoded).collect();
         }

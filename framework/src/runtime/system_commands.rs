@@ -1,5 +1,5 @@
-//! System commands, which inspect an entity, wake it, record that work is complete, retry a
-//! delivery, change a call, or delete the entity.
+//! System commands, which inspect an entity, wake it, record that work is complete, retry or
+//! discard a delivery, change a call, or delete the entity.
 
 use std::sync::Arc;
 
@@ -301,6 +301,50 @@ impl SystemCommand for RetryDelivery {
 
     fn reply(self) -> Option<Retry> {
         self.result
+    }
+}
+
+/// Discards the abandoned delivery with this number, or all. Returns how many there were.
+pub(crate) async fn discard_deliveries(
+    kind: &Arc<EntityRegistry>,
+    id: &EntityId,
+    number: Option<u64>,
+    deadline: Option<Instant>,
+) -> Result<usize, AskError> {
+    // The batch of a deleted entity also has a marker.
+    let limit = kind.shared.limits.max_batch_events.saturating_sub(1).clamp(1, 256);
+    let mut total = 0;
+    loop {
+        let command = DiscardDeliveries { number, limit, events: Vec::new() };
+        let discarded = offer(kind, id, command, deadline)?.await?;
+        total += discarded;
+        if discarded < limit {
+            return Ok(total);
+        }
+    }
+}
+
+struct DiscardDeliveries {
+    number: Option<u64>,
+    limit: usize,
+    events: Vec<Reserved>,
+}
+
+impl SystemCommand for DiscardDeliveries {
+    type Reply = usize;
+    const NAME: &'static str = "(discard)";
+
+    fn inspect(&mut self, meta: &SystemState) {
+        self.events = meta.discard(self.number, self.limit);
+    }
+
+    fn handle(&mut self, _: &dyn DynEntity, _: &dyn DynState, _: &Context) -> ErasedEffect {
+        let requests = self.events.iter().cloned().map(SystemRequest::Write).collect();
+        ErasedEffect { requests, ..ErasedEffect::default() }
+    }
+
+    fn reply(self) -> Option<usize> {
+        Some(self.events.len())
     }
 }
 

@@ -301,6 +301,32 @@ async fn operator_ends_work_that_keeps_failing() {
     }
 }
 
+/// Dead letters reject callers instead of being dropped, until an operator retries or discards them.
+#[tokio::test(start_paused = true)]
+async fn no_dead_letter_is_dropped() {
+    let settings = defaults().delivery_attempts(1).snapshot_every(1_000);
+    let node = start(World::new().builder(), settings).await;
+    let payment = || Deliver("a".into(), vec![PanicIfBad, Note("paid".into())]);
+    let release = BadRelease::deploy();
+    for sender in ["retried", "discarded"] {
+        run(&node, sender, vec![payment(); 1_200]).await;
+        sleep(secs(10)).await;
+        let refused = worker(&node, sender).ask(Do(vec![payment()])).await;
+        assert_err!(refused, AskError::LimitReached { limit: 1_000, .. });
+        run(&node, sender, note("other commands are handled")).await;
+    }
+    drop(release);
+    let (inspector, id) = (node.inspect(), |key: &str| worker(&node, key).id().clone());
+    inspector.retry_deliveries(&id("retried"), None, false).await.unwrap();
+    assert_eq!(inspector.discard_deliveries(&id("discarded"), None).await.unwrap(), 1_200);
+    for sender in ["retried", "discarded"] {
+        run(&node, sender, [payment()]).await;
+    }
+    sleep(secs(10)).await;
+    assert_eq!(notes(&node, "a").await.len(), 1_202);
+    finish(node).await;
+}
+
 /// A stashed delivery may still be executed, so its sender must not be told that it was abandoned.
 #[tokio::test(start_paused = true)]
 async fn operator_cannot_end_a_delivery_that_is_not_rejected() {

@@ -11,6 +11,7 @@
 //! | `GET /entities/{kind}/{key}/timeline` | as for `events` | [`EntityEvents`] |
 //! | `POST /entities/{kind}/{key}/release` | [`Reason`](super::Reason) | [`Released`] |
 //! | `POST /entities/{kind}/{key}/deliveries/retry` | [`RetryRequest`] | [`Retries`] |
+//! | `POST /entities/{kind}/{key}/deliveries/discard` | [`DiscardRequest`] | [`WorkEnded`] |
 //! | `POST /entities/{kind}/{key}/deliveries/fail` | [`FailDeliveryRequest`] | [`WorkEnded`] |
 //! | `POST /entities/{kind}/{key}/reminders/fail` | [`FailReminderRequest`] | [`WorkEnded`] |
 //! | `POST /entities/{kind}/{key}/delete` | [`Reason`](super::Reason) | [`Deleted`] |
@@ -373,6 +374,16 @@ pub struct RetryRequest {
     pub number: Option<u64>,
     /// Whether to retry deliveries that have `needs_force` too.
     pub force: bool,
+}
+
+/// A request to discard abandoned deliveries.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct DiscardRequest {
+    /// Why the change is made.
+    pub reason: String,
+    /// The delivery's number, or null for all abandoned deliveries of the entity.
+    pub number: Option<u64>,
 }
 
 /// The result of retrying deliveries.

@@ -2,8 +2,8 @@
 
 use clap::Subcommand;
 use duractor_admin::api::{
-    AbandonedPage, CallChanged, CallPage, CallRequest, FailDeliveryRequest, FailReminderRequest,
-    FailingList, QuarantinePage, Released, Retries, RetryRequest, WorkEnded,
+    AbandonedPage, CallChanged, CallPage, CallRequest, DiscardRequest, FailDeliveryRequest,
+    FailReminderRequest, FailingList, QuarantinePage, Released, Retries, RetryRequest, WorkEnded,
 };
 
 use super::{
@@ -70,6 +70,16 @@ pub(crate) enum DeliveriesCommand {
         /// Also retry those that are listed as needing it, which may then take effect twice
         #[arg(long)]
         force: bool,
+        #[command(flatten)]
+        flags: Confirmed,
+    },
+    /// Discard an entity's abandoned deliveries
+    Discard {
+        #[command(flatten)]
+        sender: Entity,
+        /// Only the delivery with this number
+        #[arg(long)]
+        number: Option<u64>,
         #[command(flatten)]
         flags: Confirmed,
     },
@@ -170,6 +180,12 @@ impl Remote<'_> {
                 let request = FailReminderRequest { reason: flags.why.text(), name };
                 self.change_and_show(entity.route(&["reminders", "fail"]), request, show_ended)
                     .await
+            }
+            DeliveriesCommand::Discard { sender, number, flags } => {
+                self.out.confirm(flags.yes, "A discarded delivery can never be retried.", "yes")?;
+                let request = DiscardRequest { reason: flags.why.text(), number };
+                let route = sender.route(&["deliveries", "discard"]);
+                self.change_and_show(route, request, show_ended).await
             }
             DeliveriesCommand::Retry { sender, number, force, flags } => {
                 let warning = "A forced retry may take effect twice.";

@@ -45,6 +45,7 @@ const COMMANDS: &[(&str, i32, &str)] = &[
     ("quarantine clear notes KEY --reason KEY", 0, "quarantined"),
     ("deliveries", 0, "No abandoned deliveries"),
     ("deliveries retry notes KEY --number 7", 5, "7"),
+    ("deliveries discard notes KEY --yes", 0, "discarded: 0"),
     ("deliveries failing", 0, "No failing deliveries"),
     ("deliveries fail notes KEY 7 --yes", 5, "no pending delivery 7"),
     ("deliveries fail-reminder notes KEY soon --yes", 5, "no pending reminder"),

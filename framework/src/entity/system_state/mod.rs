@@ -11,7 +11,7 @@
 //! | `call` | an encoded command |
 //! | `outbox` | deliveries to other entities, until they complete |
 //! | `inbox` | the deliveries from other entities that have been executed |
-//! | `retry` | retrying an abandoned delivery |
+//! | `retry` | retrying or discarding an abandoned delivery |
 //! | `reminders` | commands that the entity sends itself later |
 //! | `activities` | calls to outside systems, until their results are handled |
 //! | `timetable` | the index of reminders or calls by their due times |
@@ -307,7 +307,7 @@ impl SystemState {
             Reserved::Undelivered { number, reason } => outbox.dead_letter(number, reason),
             Reserved::Received { from, number, reply } => {
                 if let Some(retried) = retry::retried_by(&from) {
-                    outbox.discard_letters(|number| number == retried);
+                    outbox.discard_letter(retried);
                 }
                 inbox.add(from, LastDelivery { number, at, reply }, settings);
             }

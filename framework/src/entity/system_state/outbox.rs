@@ -11,11 +11,9 @@ use super::{
 };
 use crate::support::counted::Counted;
 
-/// The number of recent dead letters that are always kept. All are counted.
-pub(crate) const MIN_DEAD_LETTERS: usize = 16;
-/// The limits up to which more are kept. They are part of every snapshot.
-const MAX_DEAD_LETTERS: usize = 1_000;
-const MAX_DEAD_LETTER_BYTES: usize = 1 << 20;
+/// The number of dead letters above which callers cannot add deliveries. None is ever dropped, but
+/// they are part of every snapshot.
+pub(super) const MAX_DEAD_LETTERS: usize = 1_000;
 
 /// Returns the lower bound for numbers assigned at `now`. Earlier numbers do not exceed it unless
 /// 256 were assigned per millisecond. An entity that restarts after losing its stream therefore
@@ -47,12 +45,6 @@ pub(crate) struct DeadLetter {
     pub(crate) reason: String,
 }
 
-impl DeadLetter {
-    fn bytes(&self) -> usize {
-        self.pending.call.payload.len() + self.reason.len()
-    }
-}
-
 /// An entity's outgoing deliveries. Numbers increase across all receivers, and therefore also per
 /// receiver.
 #[derive(Debug, Default)]
@@ -65,7 +57,6 @@ pub(crate) struct Outbox {
     by_count: BTreeSet<(usize, EntityId)>,
     dead: u64,
     letters: VecDeque<DeadLetter>,
-    letter_bytes: usize,
 }
 
 impl Outbox {
@@ -75,8 +66,7 @@ impl Outbox {
         dead: u64,
         letters: Vec<DeadLetter>,
     ) -> Self {
-        let letter_bytes = letters.iter().map(DeadLetter::bytes).sum();
-        let mut all = Self { last, dead, letters: letters.into(), letter_bytes, ..Self::default() };
+        let mut all = Self { last, dead, letters: letters.into(), ..Self::default() };
         pending.into_iter().for_each(|(number, pending)| all.add(number, pending));
         all
     }
@@ -117,7 +107,7 @@ impl Outbox {
         self.dead
     }
 
-    /// Returns the most recently abandoned deliveries.
+    /// Returns the abandoned deliveries that were neither retried nor discarded, oldest first.
     pub(crate) fn letters(&self) -> impl ExactSizeIterator<Item = &DeadLetter> {
         self.letters.iter()
     }
@@ -152,19 +142,18 @@ impl Outbox {
     pub(super) fn dead_letter(&mut self, number: u64, reason: String) {
         let Some(pending) = self.remove(number) else { return };
         self.dead += 1;
-        let letter = DeadLetter { number, pending, reason };
-        self.letter_bytes += letter.bytes();
-        self.letters.push_back(letter);
-        while self.letters.len() > MAX_DEAD_LETTERS
-            || (self.letters.len() > MIN_DEAD_LETTERS && self.letter_bytes > MAX_DEAD_LETTER_BYTES)
-        {
-            self.letter_bytes -= self.letters.pop_front().as_ref().map_or(0, DeadLetter::bytes);
+        self.letters.push_back(DeadLetter { number, pending, reason });
+    }
+
+    /// Removes the dead letter with this number. That is quickest for the oldest.
+    pub(super) fn discard_letter(&mut self, number: u64) {
+        if let Some(index) = self.letters.iter().position(|letter| letter.number == number) {
+            self.letters.remove(index);
         }
     }
 
     /// Removes the dead letters whose numbers match.
     pub(super) fn discard_letters(&mut self, matches: impl Fn(u64) -> bool) {
         self.letters.retain(|letter| !matches(letter.number));
-        self.letter_bytes = self.letters.iter().map(DeadLetter::bytes).sum();
     }
 }

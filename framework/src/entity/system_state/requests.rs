@@ -10,7 +10,7 @@ use super::{
     AssignedNumbers, Call, Reserved, SystemState, Then,
     activities::{CallFilter, CallKey, FailedAttempt, Stop, Waiter},
     inbox::{DedupResult, Inbox},
-    outbox::floor,
+    outbox::{MAX_DEAD_LETTERS, floor},
     reminders::Reminders,
 };
 use crate::entity::{call_options::CallOptions, error::AskError, settings::EntitySettings};
@@ -227,6 +227,11 @@ impl SystemState {
         }
         if deliveries > limits.outbox {
             return Err(Denied::Limit("pending deliveries", limits.outbox));
+        }
+        let delivers = || events.iter().any(|event| matches!(event, Reserved::Deliver { .. }));
+        if self.outbox().is_some_and(|it| it.letters().len() > MAX_DEAD_LETTERS) && delivers() {
+            let what = "abandoned deliveries, which an operator must retry or discard";
+            return Err(Denied::Limit(what, MAX_DEAD_LETTERS));
         }
         let pending = self.pending_deliveries();
         if deliveries > 0 && pending + deliveries > limits.outbox {

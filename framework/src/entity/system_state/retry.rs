@@ -1,8 +1,8 @@
-//! Retrying an abandoned delivery.
+//! Retrying or discarding an abandoned delivery.
 //!
 //! A retry is a new delivery, together with a `Received` event from a sender that stands for the
 //! abandoned one. Every release replays both events and keeps that sender in its snapshots, so the
-//! abandoned delivery is never retried twice (decision 0040).
+//! abandoned delivery is never retried twice (decision 0040). Discarding writes only the `Received`.
 
 use std::fmt;
 
@@ -17,6 +17,8 @@ use super::{
 
 /// The kind of the senders that stand for retries. The key is the abandoned delivery's number.
 const SENDER_KIND: &str = "duractor.retry";
+/// The number that such a sender has if the delivery was discarded. No delivery has it.
+const DISCARDED: u64 = 0;
 /// The text of `AskError::Forgotten`, as stored in the reason of an abandoned delivery.
 const FORGOTTEN: &str = "no longer has a record of whether it executed this delivery";
 
@@ -76,7 +78,8 @@ pub(super) fn retried_by(sender: &EntityId) -> Option<u64> {
     (sender.kind() == SENDER_KIND).then(|| sender.key().parse().ok())?
 }
 
-/// Returns the number of the delivery that replaced an abandoned one, if it was retried.
+/// Returns the number of the delivery that replaced an abandoned one, if it was retried, or
+/// [`DISCARDED`].
 pub(super) fn replacement(inbox: &Inbox, number: u64) -> Option<u64> {
     inbox.last_from(&sender(number)?)
 }
@@ -85,7 +88,8 @@ impl SystemState {
     /// Decides the retry of an abandoned delivery, and returns the events to write.
     pub(crate) fn retry(&self, number: u64, force: bool, now: Timestamp) -> (Retry, Vec<Reserved>) {
         if let Some(new) = self.inbox().and_then(|inbox| replacement(inbox, number)) {
-            return (Retry::AlreadyQueued(new), Vec::new());
+            let retry = if new == DISCARDED { Retry::NotFound } else { Retry::AlreadyQueued(new) };
+            return (retry, Vec::new());
         }
         let letter = self.outbox().and_then(|it| it.letters().find(|it| it.number == number));
         let (Some(letter), Some(from)) = (letter, sender(number)) else {
@@ -100,6 +104,15 @@ impl SystemState {
         let Pending { to, call, then, .. } = letter.pending.clone();
         let received = Reserved::Received { from, number, reply: None };
         (Retry::Queued(number), vec![received, Reserved::Deliver { number, to, call, then }])
+    }
+
+    /// Returns the events that discard the abandoned delivery with this number, or else the oldest
+    /// `limit`.
+    pub(crate) fn discard(&self, number: Option<u64>, limit: usize) -> Vec<Reserved> {
+        let letters = self.outbox().into_iter().flat_map(|outbox| outbox.letters());
+        let selected = letters.filter(|it| number.is_none_or(|number| it.number == number));
+        let senders = selected.filter_map(|letter| sender(letter.number)).take(limit);
+        senders.map(|from| Reserved::Received { from, number: DISCARDED, reply: None }).collect()
     }
 }
 
@@ -165,11 +178,19 @@ mod tests {
     }
 
     #[test]
-    fn dead_letters_are_bounded_in_count_and_bytes() {
-        for (bytes, count, kept) in [(1, 1_010, 1_000), (10_000, 200, 104), (100_000, 20, 16)] {
+    fn dead_letters_are_kept_until_they_are_discarded() {
+        for (bytes, count) in [(1, 1_010), (100_000, 20)] {
             let mut state = SystemState::default();
             (1..=count).for_each(|number| abandon(&mut state, number, bytes, "r", false));
-            assert_eq!(letters(&state), Vec::from_iter(count - kept + 1..=count));
+            assert_eq!(letters(&state), Vec::from_iter(1..=count));
+            for (number, limit) in [(Some(count), 5), (None, 2)] {
+                let events = state.discard(number, limit);
+                apply(&mut state, events);
+            }
+            for state in [SystemState::unpack(state.pack().unwrap()).unwrap(), state] {
+                assert_eq!(letters(&state), Vec::from_iter(3..count));
+                assert_eq!(state.retry(1, true, NOW), (Retry::NotFound, Vec::new()));
+            }
         }
     }
 }

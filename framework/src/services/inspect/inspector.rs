@@ -267,6 +267,22 @@ impl Inspector {
         self.ask(self.shard_of(entity), query).await?.parse()
     }
 
+    /// Discards an entity's abandoned delivery with this number, or all of them, so that they can
+    /// never be retried. Returns how many there were, once that is committed.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`retry_deliveries`](Self::retry_deliveries). Some of the deliveries may have
+    /// been discarded then.
+    pub async fn discard_deliveries(
+        &self,
+        entity: &EntityId,
+        number: Option<u64>,
+    ) -> Result<usize, AskError> {
+        let query = Query::Discard { entity: entity.clone(), number };
+        self.ask(self.shard_of(entity), query).await?.parse()
+    }
+
     /// Ends a delivery or reminder that keeps being rejected. It gets one more attempt at once, and
     /// is abandoned only if that is rejected too. This waits for about 2 seconds at most.
     ///

@@ -1,5 +1,7 @@
 //! Answering a query on the owner of its shard.
 
+use std::sync::Arc;
+
 use duractor_journal::{
     CommitStatus, EntityId, Member, ReplayRange, Seq, ShardId, Timestamp, erasure::is_erased,
 };
@@ -34,9 +36,10 @@ use crate::{
     runtime::{
         actor::detached,
         failing_work::WorkKey,
+        mailbox::EntityRegistry,
         node_context::NodeContext,
         service::Inbound,
-        system_commands::{change_call, retry_delivery},
+        system_commands::{change_call, discard_deliveries, retry_delivery},
     },
     services::{
         coordination::{Holding, Inspect, Locks, Permits, Semaphores},
@@ -103,8 +106,7 @@ pub(super) async fn answer(
             Reply::of(&scan::step(journal, (from, limit), wanted, |it| calls(shared, it)).await?)
         }
         Query::ChangeCall { entity, number, change } => {
-            let unknown = || AskError::unknown_command(entity.kind(), InspectShard::NAME);
-            let kind = shared.registry(entity.kind()).ok_or_else(unknown)?;
+            let kind = registry(shared, &entity)?;
             let stop = match change {
                 CallChange::Retry => None,
                 CallChange::Fail { reason } => Some(Stop::ByOperator(short(reason))),
@@ -115,9 +117,12 @@ pub(super) async fn answer(
             Reply::of(&shared.shard(shard).ok_or(AskError::ShuttingDown)?.failures.rejected(limit))
         }
         Query::EndWork { entity, work, reason } => {
-            let unknown = || AskError::unknown_command(entity.kind(), InspectShard::NAME);
-            let kind = shared.registry(entity.kind()).ok_or_else(unknown)?;
+            let kind = registry(shared, &entity)?;
             Reply::of(&ending::end(&kind, &entity, (work, short(reason))).await?)
+        }
+        Query::Discard { entity, number } => {
+            let kind = registry(shared, &entity)?;
+            Reply::of(&discard_deliveries(&kind, &entity, number, until).await?)
         }
         Query::Tenants { after } => Reply::of(&scan::count_tenants(journal, shard, after).await?),
         Query::Retry { entity, number, force } => {
@@ -135,6 +140,11 @@ pub(super) async fn answer(
         Query::Schedules => Reply::of(&schedules(shared, shard).await?),
         Query::Prepared => Reply::of(&prepared(shared, shard).await?),
     }
+}
+
+fn registry(shared: &NodeContext, entity: &EntityId) -> Result<Arc<EntityRegistry>, AskError> {
+    let unknown = || AskError::unknown_command(entity.kind(), InspectShard::NAME);
+    shared.registry(entity.kind()).ok_or_else(unknown)
 }
 
 fn me(shared: &NodeContext) -> Option<Member> {
@@ -236,9 +246,7 @@ async fn retry(
         return Ok(None);
     }
     let unavailable = |reason| AskError::Unavailable { shard, reason };
-    let Some(kind) = shared.registry(entity.kind()) else {
-        return Err(AskError::unknown_command(entity.kind(), InspectShard::NAME));
-    };
+    let kind = registry(shared, entity)?;
     let numbers = match number {
         Some(number) => vec![number],
         None => {

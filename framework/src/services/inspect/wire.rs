@@ -59,6 +59,8 @@ pub(super) enum Query {
     Failing { limit: usize },
     /// `Ending`.
     EndWork { entity: EntityId, work: WorkName, reason: String },
+    /// The number of discarded deliveries.
+    Discard { entity: EntityId, number: Option<u64> },
 }
 
 /// The number of each tenant's entities in a part of a shard.

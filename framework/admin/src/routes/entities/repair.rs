@@ -7,7 +7,10 @@ use super::{
     problems, quarantined, require_stored,
 };
 use crate::{
-    api::{AbandonedPage, QuarantinePage, Released, Retried, Retries, RetryRequest},
+    api::{
+        AbandonedPage, DiscardRequest, QuarantinePage, Released, Retried, Retries, RetryRequest,
+        WorkEnded,
+    },
     routes::prelude::*,
 };
 
@@ -16,6 +19,7 @@ pub(super) fn register(registry: &mut Registry) {
     registry.add_for_tenants(Access::Operator, routes!(release));
     registry.add(Access::Viewer, routes!(abandoned_deliveries));
     registry.add_for_tenants(Access::Operator, routes!(retry_deliveries));
+    registry.add_for_tenants(Access::Operator, routes!(discard_deliveries));
 }
 
 /// Lists the quarantined entities.
@@ -123,6 +127,32 @@ async fn retry_deliveries(
     }
     let message = summarize(&retried, skipped.len());
     Ok(Json(Retries { retried, skipped, message }))
+}
+
+/// Discards one abandoned delivery of an entity, or all of them. They can then never be retried.
+#[utoipa::path(post, path = "/api/v1/entities/{kind}/{key}/deliveries/discard", tag = "entities",
+    params(EntityPath, KeyParams), request_body = DiscardRequest,
+    responses((status = OK, description = "The deliveries are discarded", body = WorkEnded)))]
+async fn discard_deliveries(
+    State(context): State<Shared>,
+    Extension(user): Extension<User>,
+    Extension(scope): Extension<Scope>,
+    Path(path): Path<EntityPath>,
+    Query(KeyParams { key }): Query<KeyParams>,
+    JsonBody(DiscardRequest { number, .. }): JsonBody<DiscardRequest>,
+) -> ApiResult<WorkEnded> {
+    let id = path.id(&scope, key)?;
+    let node = context.node()?;
+    require_stored(node, &id).await?;
+    let discarded = node.inspect().discard_deliveries(&id, number).await;
+    let if_unknown = format!("the node that runs {id} has not registered its kind");
+    match (discarded.map_err(|error| failed_change(&id, error, &user, if_unknown))?, number) {
+        (0, Some(number)) => {
+            let why = format!("{id} has no abandoned delivery with the number {number}");
+            Err(ErrorCode::NotFound.because(why))
+        }
+        (count, _) => Ok(Json(WorkEnded { message: format!("deliveries discarded: {count}") })),
+    }
 }
 
 fn summarize(retried: &[Retried], skipped: usize) -> String {

@@ -185,6 +185,10 @@ async fn abandoned_deliveries_survive_a_restart_and_are_retried_once() {
     let state = served.get("/api/v1/entities/box/1/state").await;
     assert_eq!(state["state"], json!([vec!["new".to_owned()], texts].concat()));
     assert_eq!(all_pages(&served, "/api/v1/deliveries/abandoned", "deliveries", 7).await.len(), 1);
+    let discard = "/api/v1/entities/sender/a%2Fb/deliveries/discard";
+    assert_eq!(served.post(discard, json!({ "number": 1 })).await.status, 404);
+    assert_eq!(served.post(discard, json!({})).await.body["message"], "deliveries discarded: 1");
+    assert_eq!(settled(&served, "a%2Fb").await["abandoned"], json!([]));
     served.node.shutdown().await;
 }
 
