@@ -244,7 +244,7 @@ async fn begin_work(node: &Node) {
     run(node, "o", [Request("b".into(), vec![Reply(script("outcome"))])]).await;
 }
 
-/// Work waits for the fix with few attempts, and is listed while its entity is passivated.
+/// Work waits for the fix with few attempts and no warnings, and is listed while its entity is passivated.
 #[tokio::test(start_paused = true)]
 async fn work_takes_effect_once_a_bad_release_is_fixed() {
     let node = start(World::new().builder(), defaults().idle_timeout(secs(5))).await;
@@ -252,7 +252,9 @@ async fn work_takes_effect_once_a_bad_release_is_fixed() {
     begin_work(&node).await;
     sleep(secs(600)).await;
     release.take_panics();
+    let (warnings, _capture) = Warnings::capture();
     sleep(secs(3_000)).await;
+    assert_eq!(*warnings.lines.lock().unwrap(), [""; 0]);
     let panics = release.take_panics();
     assert!((30..=75).contains(&panics), "{panics} attempts in 50 minutes");
     let mut least = usize::MAX;

@@ -1,6 +1,6 @@
 //! Quarantines, and failing and abandoned deliveries.
 
-use duractor::{Context, Effect, Event, Handle};
+use duractor::Event;
 
 use super::{Post, PostTracked, Posted, SECRET, Senders, all_pages, restart, with_all};
 use crate::prelude::*;
@@ -89,7 +89,7 @@ async fn pending_delivery_shows_its_last_error() {
 /// A sender with the default settings.
 struct Patient;
 
-impl duractor::EventSourced for Patient {
+impl EventSourced for Patient {
     const KIND: &'static str = "patient";
     type State = ();
     type Event = Posted;
