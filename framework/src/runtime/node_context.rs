@@ -431,7 +431,7 @@ impl NodeContext {
         self.shards.get()?.get_or_grow(shard, || self.map.count(), Shard::new)
     }
 
-    /// Returns the oldest `limit` of the rejected commands that this node retries, and their number.
+    /// Returns the oldest `limit` rejected commands that this node retries, and the number of all.
     pub(crate) fn failing_work(&self, limit: usize) -> (Vec<FailingWork>, usize) {
         let (mut oldest, mut total) = (Vec::new(), 0);
         for shard in (0..self.map.count()).filter_map(|shard| self.shard(ShardId(shard))) {

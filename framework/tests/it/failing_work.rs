@@ -244,7 +244,8 @@ async fn begin_work(node: &Node) {
     run(node, "o", [Request("b".into(), vec![Reply(script("outcome"))])]).await;
 }
 
-/// Work waits for the fix with few attempts and no warnings, and is listed while its entity is passivated.
+/// Work waits for the fix with few attempts and no warnings, and is listed while its entity is
+/// passivated.
 #[tokio::test(start_paused = true)]
 async fn work_takes_effect_once_a_bad_release_is_fixed() {
     let node = start(World::new().builder(), defaults().idle_timeout(secs(5))).await;
@@ -303,7 +304,7 @@ async fn operator_ends_work_that_keeps_failing() {
     }
 }
 
-/// Dead letters reject callers instead of being dropped, until an operator retries or discards them.
+/// Dead letters reject callers instead of being dropped, until they are retried or discarded.
 #[tokio::test(start_paused = true)]
 async fn no_dead_letter_is_dropped() {
     let settings = defaults().delivery_attempts(1).snapshot_every(1_000);

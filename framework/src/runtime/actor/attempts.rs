@@ -55,7 +55,7 @@ impl<'a> Attempts<'a> {
         Self { mailbox, key, name, to, command, backoff: BACKOFF }
     }
 
-    /// Records a failed attempt. Returns the delay before the next, or why the command is abandoned.
+    /// Records a failed attempt. Returns the delay before the next, or why the work is abandoned.
     pub(super) fn failed(&mut self, error: &AskError) -> Result<Duration, String> {
         let mut delay = self.backoff.advance();
         let (entity, shared) = (&self.mailbox.id, &self.mailbox.kind.shared);

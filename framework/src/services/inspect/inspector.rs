@@ -272,8 +272,8 @@ impl Inspector {
     ///
     /// # Errors
     ///
-    /// The same as for [`retry_deliveries`](Self::retry_deliveries). Some of the deliveries may have
-    /// been discarded then.
+    /// The same as for [`retry_deliveries`](Self::retry_deliveries). Some may have been discarded
+    /// then.
     pub async fn discard_deliveries(
         &self,
         entity: &EntityId,

@@ -174,7 +174,7 @@ pub enum CallChange {
     },
 }
 
-/// The result of an operator's [end](crate::inspect::Inspector::end_work) of a delivery or reminder.
+/// The result of [`Inspector::end_work`](crate::inspect::Inspector::end_work).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Ending {
