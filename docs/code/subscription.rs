@@ -46,7 +46,7 @@ impl Workflow for Subscription {
             }
         }
         let key = format!("{}-{}", flow.key(), due.0);
-        flow.child(&key, Invoice(flow.key(), cents)).await??;
+        flow.shield(flow.child(&key, Invoice(flow.key(), cents))).await??; // Even if cancelled.
         // Usage that has arrived meanwhile goes on another invoice, even after a cancellation.
         match iter::from_fn(|| flow.try_signal()).map(|Usage(cents)| cents).sum() {
             0 if flow.is_cancelled() => Ok(()),

@@ -12,11 +12,10 @@ const runLink = ({ tenant, kind, key }) =>
 
 const runButtons = ({ entity: { tenant, kind, key }, status }) => [
   status === "quarantined" && ["Restart", "The workflow may repeat what its discarded steps have done."],
-  ["running", "quarantined"].includes(status) && ["Terminate", "The workflow will not undo its steps."],
-  ["running", "quarantined", "terminated"].includes(status) && ["Terminate tree", "The workflow and its descendants will not undo their steps."],
+  ["running", "quarantined"].includes(status) && ["Terminate", "The workflow and its descendants will not undo their steps."],
 ].filter(Boolean).map(([label, explanation]) =>
   action(label, `${label} ${entityName({ tenant, kind, key })}`, explanation, async (reason) =>
-    (await post(`${entityPath(kind)}/workflow/${label.toLowerCase().replace(" ", "-")}?${search({ tenant, key })}`, { reason })).message));
+    (await post(`${entityPath(kind)}/workflow/${label.toLowerCase()}?${search({ tenant, key })}`, { reason })).message));
 
 function runList(page, { after, ...filter }) {
   const select = (name, label, options) => h("select", {

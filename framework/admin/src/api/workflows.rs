@@ -6,7 +6,6 @@
 //! | `GET /entities/{kind}/{key}/workflow` | `from`, `before` or `newest=true`; `limit` | [`WorkflowTimeline`] |
 //! | `POST /entities/{kind}/{key}/workflow/restart` | [`Reason`](super::Reason) | [`Done`](super::Done) |
 //! | `POST /entities/{kind}/{key}/workflow/terminate` | [`Reason`](super::Reason) | [`Done`](super::Done) |
-//! | `POST /entities/{kind}/{key}/workflow/terminate-tree` | [`Reason`](super::Reason) | [`Done`](super::Done) |
 //!
 //! All take the parameter `tenant`. Without it, the list has every tenant that the user may see.
 

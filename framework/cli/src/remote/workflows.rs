@@ -44,13 +44,10 @@ pub(crate) enum WorkflowsCommand {
         #[command(flatten)]
         flags: Confirmed,
     },
-    /// End a workflow without running its code
+    /// End a workflow and its descendants without running their code
     Terminate {
         #[command(flatten)]
         entity: Entity,
-        /// Also terminate all its descendants, even if it has ended itself
-        #[arg(long)]
-        tree: bool,
         #[command(flatten)]
         flags: Confirmed,
     },
@@ -86,12 +83,9 @@ impl Remote<'_> {
                 let warning = "The workflow may repeat what its discarded steps have done.";
                 ("restart", entity, flags, warning)
             }
-            WorkflowsCommand::Terminate { entity, tree: true, flags } => {
+            WorkflowsCommand::Terminate { entity, flags } => {
                 let warning = "The workflow and its descendants will not undo their steps.";
-                ("terminate-tree", entity, flags, warning)
-            }
-            WorkflowsCommand::Terminate { entity, tree: false, flags } => {
-                ("terminate", entity, flags, "The workflow will not undo its steps.")
+                ("terminate", entity, flags, warning)
             }
         };
         self.out.confirm(flags.yes, warning, "yes")?;

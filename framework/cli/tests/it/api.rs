@@ -56,7 +56,6 @@ const COMMANDS: &[(&str, i32, &str)] = &[
     ("workflows show notes KEY", 5, "is not a workflow"),
     ("workflows restart notes nobody --yes", 5, "nothing is stored"),
     ("workflows terminate notes KEY --yes", 5, "is not a workflow"),
-    ("workflows terminate notes KEY --tree --yes", 5, "is not a workflow"),
     ("work", 0, "0 (original)"),
     ("work resume", 0, "were not paused"),
     ("entity delete notes nobody", 5, "nothing is stored"),

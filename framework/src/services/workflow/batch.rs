@@ -1,6 +1,6 @@
 //! The records and requests of one command, and the work that a run stops with them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use duractor_journal::EntityId;
 
@@ -32,9 +32,10 @@ pub(super) struct Batch<'a> {
     /// They come last, because they would take numbers from the calls after them.
     pub(super) changes_of_calls: Vec<SystemRequest>,
     numbers: AssignedNumbers,
-    /// The run's work before this batch, and what the batch adds to it.
+    /// The run's work before this batch, what the batch adds to it, and what it removes.
     stored: &'a Ownership,
     owned: BTreeMap<WorkId, Owned>,
+    released: BTreeSet<WorkId>,
     sweep: Option<Sweep>,
     /// How much more work the batch may sweep.
     room: usize,
@@ -50,6 +51,7 @@ impl<'a> Batch<'a> {
             numbers: context.numbers,
             stored,
             owned: BTreeMap::new(),
+            released: BTreeSet::new(),
             sweep: stored.sweep,
             room: MAX_PER_TURN,
         }
@@ -81,7 +83,7 @@ impl<'a> Batch<'a> {
     /// Forgets work that has ended.
     pub(super) fn release(&mut self, id: WorkId) {
         self.owned.remove(&id);
-        if self.stored.work.contains_key(&id) {
+        if self.stored.work.contains_key(&id) && self.released.insert(id) {
             self.records.push(Record::Released { id });
         }
     }
@@ -96,7 +98,7 @@ impl<'a> Batch<'a> {
 
     /// Begins to stop the run's work, unless a stronger cause is already doing that.
     pub(super) fn begin_sweep(&mut self, cause: Cause) {
-        let has_work = !(self.stored.work.is_empty() && self.owned.is_empty());
+        let has_work = self.stored.work.len() > self.released.len() || !self.owned.is_empty();
         if has_work && self.sweep.is_none_or(|sweep| sweep.cause < cause) {
             self.sweep = Some(Sweep::new(cause));
         }
@@ -112,6 +114,7 @@ impl<'a> Batch<'a> {
         let Some(Sweep { cause, from }) = self.sweep else { return };
         let is_due = |(id, work): &(&WorkId, &Owned)| {
             work.fate(cause) != ClosePolicy::Abandon
+                && !self.released.contains(*id)
                 && !(cause == Cause::Cancellation && is_step(**id))
         };
         let stored = self.stored.work.range(from..).filter(|it| !self.owned.contains_key(it.0));

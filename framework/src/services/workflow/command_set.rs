@@ -8,7 +8,7 @@ use std::{
 use super::{
     commands::{
         Adopt, Answered, Cancel, CancelChild, ChildEnded, Dismiss, Expire, Promise, ReadProgress,
-        Resume, Signal, Start, Status, Terminate, TerminateChild, TerminateTree,
+        Resume, Signal, Start, Status, Terminate, TerminateChild,
     },
     definition::{CommandList, Visitor, Workflow},
     run::Run,
@@ -55,7 +55,6 @@ impl<W: Workflow> Listing<W> {
         listing.add::<ChildEnded>();
         listing.add::<Expire>();
         listing.add::<ReadProgress>();
-        listing.add::<TerminateTree>();
         listing.add::<TerminateChild>();
         listing.add::<Dismiss>();
         W::Activities::visit(&mut listing);

@@ -70,10 +70,14 @@ impl<S: Command> Command for Signal<S> {
 /// Asks a workflow to stop. Replies `false` if it is not running.
 ///
 /// From then on, its sleeps and waits for signals fail with
-/// [`StepError::Cancelled`](super::StepError::Cancelled). Its commands continue, so that the
-/// function learns their results and can undo them. So do its calls, unless they have a
-/// [`ClosePolicy`](super::ClosePolicy). Its children are cancelled too, including later ones.
-/// Compensations, and anything else in a [`shield`](super::Flow::shield), are not affected.
+/// [`StepError::Cancelled`](super::StepError::Cancelled). Its children are cancelled, and so are its
+/// calls unless they are [abandoned](super::ClosePolicy::Abandon), including later ones. Its
+/// commands continue, so that the function learns their results and can undo them. Compensations,
+/// and anything else in a [`shield`](super::Flow::shield), are not affected.
+///
+/// Once the function has seen the cancellation, it can clean up with calls that have no close
+/// policy. It has seen it when a step fails, a child ends, [`cancelled`](super::Flow::cancelled)
+/// completes or [`is_cancelled`](super::Flow::is_cancelled) returns `true`.
 #[derive(Debug, Clone, Copy, Command)]
 #[command(name = "cancel", reply = bool)]
 pub struct Cancel;
@@ -198,18 +202,12 @@ pub(crate) struct ReadProgress;
 #[command(name = "(promise)", reply = Option<Bytes>)]
 pub(super) struct Promise;
 
-/// Terminates a run with all its descendants. Replies whether it was running.
-#[derive(Command)]
-#[command(name = "workflow.terminate-tree", reply = bool)]
-pub(super) struct TerminateTree {
-    pub(super) reason: String,
-}
-
 /// Terminates a run if it is the child of the sender's delivery with this number.
 #[derive(Command)]
 #[command(name = "workflow.terminate-child", reply = ())]
 pub(super) struct TerminateChild {
     pub(super) number: u64,
+    /// Whether the sender was terminated itself.
     pub(super) is_tree: bool,
 }
 

@@ -94,8 +94,9 @@ impl Flow {
     ///
     /// A [cancellation](super::Cancel) is passed on to the child, even if that begins later, if its
     /// step was dropped, or if the run has [continued](Self::continue_as_new) since. Only a
-    /// [`shield`](Self::shield) prevents that. When the parent ends, the child follows its
-    /// [close policy](Self::with_close_policy).
+    /// [`shield`](Self::shield) prevents that. The child is also cancelled by a
+    /// [`timeout`](Self::timeout) and when the parent ends, and is terminated with the parent. A
+    /// [close policy](Self::with_close_policy) changes that.
     ///
     /// The step fails with [`AlreadyStarted`](super::StepError::AlreadyStarted),
     /// [`ChildTerminated`](super::StepError::ChildTerminated) or

@@ -6,8 +6,9 @@ use bytes::Bytes;
 
 use super::{
     batch::Batch,
+    execution::Stoppable,
     history::{History, Parent},
-    policy::{Cause, Owned},
+    policy::{Cause, ClosePolicy, Owned},
     record::{Record, StepError, StepResult},
     replay::{Code, Replay},
     requests, suspended,
@@ -35,16 +36,26 @@ pub(super) enum By {
     Removal,
 }
 
+impl By {
+    /// Returns how the run stops its own work. A removal lets the children clean up.
+    fn cause(self) -> Cause {
+        if self == Self::Removal { Cause::End } else { Cause::Tree }
+    }
+}
+
 /// Records which steps are in a shield, and the children that were begun below cluster level 9,
 /// before the function's history ends.
-pub(super) fn own_steps(replay: &Replay, batch: &mut Batch<'_>) {
+pub(super) fn own_steps(replay: &Replay, batch: &mut Batch<'_>, cause: Cause) {
     let steps = replay.execution().stoppable();
-    for (step, child, is_shielded) in steps {
+    for (step, Stoppable { child, policy: chosen, is_shielded }) in steps {
         let Some(id) = replay.ledger.work(step) else { continue };
-        let policy = batch.owned(id).map(|it| it.policy).unwrap_or_default();
-        if child.is_some() || batch.owned(id).is_some() {
-            batch.own(id, Owned { child, policy, is_shielded });
-        }
+        let policy = match batch.owned(id).map(|it| it.policy) {
+            None if child.is_none() => continue,
+            // Releases up to 0.1.1 have recorded this policy although the code did not choose it.
+            None | Some(ClosePolicy::Abandon) if cause == Cause::Tree => chosen.unwrap_or_default(),
+            recorded => recorded.unwrap_or(ClosePolicy::Abandon),
+        };
+        batch.own(id, Owned { child, policy, is_shielded });
     }
 }
 
@@ -71,23 +82,20 @@ fn cancel_calls(batch: &mut Batch<'_>, selects: fn(&Call) -> bool) {
     batch.changes_of_calls.push(SystemRequest::CancelCalls(CallFilter(Arc::new(selects))));
 }
 
-/// Ends a run without its function. If it has ended already, only a tree has anything to stop.
+/// Ends a run without its function. One that has ended may still have children to terminate.
 pub(super) fn terminate(
     (code, history): (Code, &History),
     batch: &mut Batch<'_>,
     (by, reason): (By, &str),
-    is_tree: bool,
 ) {
     if history.is_running() {
-        own_steps(&suspended::resume(code, batch.context.id(), history), batch);
+        own_steps(&suspended::resume(code, batch.context.id(), history), batch, by.cause());
         batch.records.push(Record::Terminated { reason: reason.to_owned() });
         after_termination((code, history), batch, (by, reason));
-    } else if is_tree && history.end.is_some() {
-        cancel_calls(batch, |_| true);
-    } else {
-        return;
     }
-    sweep(batch, Some(if is_tree { Cause::Tree } else { Cause::End }));
+    if history.has_started() {
+        sweep(batch, Some(by.cause()));
+    }
 }
 
 /// Continues the sweep of a run that has ended. If there is none, the run was terminated while it was
@@ -98,7 +106,7 @@ pub(super) fn resume(code: Code, history: &History, batch: &mut Batch<'_>) {
     };
     let by = if is_removal(reason) { By::Removal } else { By::Operator };
     after_termination((code, history), batch, (by, reason));
-    sweep(batch, Some(Cause::End));
+    sweep(batch, Some(by.cause()));
 }
 
 /// Adds the requests that follow the record of a termination, except for its sweep.

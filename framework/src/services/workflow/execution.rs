@@ -25,6 +25,34 @@ pub(super) enum End {
     Continued(Call),
 }
 
+/// A child, or a call that the code does not abandon, without a result.
+#[derive(Clone)]
+pub(super) struct Stoppable {
+    pub(super) child: Option<EntityId>,
+    /// The policy that the code has chosen. The run's owned work has the one that was recorded.
+    pub(super) policy: Option<ClosePolicy>,
+    /// Whether the run's cancellation spares it.
+    pub(super) is_shielded: bool,
+}
+
+impl Stoppable {
+    /// Returns how the run's cancellation reaches it.
+    fn reach(&self) -> Reach {
+        match (&self.child, self.policy) {
+            (None, None) => Reach::UnlessAbandoned,
+            _ => Reach::Always,
+        }
+    }
+}
+
+/// Whether the cancellation of a step depends on its recorded policy. The code cannot tell that
+/// policy, because an earlier release may have begun the step with another.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Reach {
+    UnlessAbandoned,
+    Always,
+}
+
 pub(super) struct Execution {
     pub(super) id: EntityId,
     /// The time of the latest event.
@@ -39,10 +67,13 @@ pub(super) struct Execution {
     pub(super) is_shielded: bool,
     /// Whether a step has failed because the run has too many.
     knows_limit: bool,
-    /// The steps without a result that a cancellation reaches: children, and calls with a policy.
-    stoppable: BTreeMap<u32, Option<EntityId>>,
-    /// Those that have yet to be cancelled, and those that were.
-    cancelling: BTreeSet<u32>,
+    /// Whether the function has seen its cancellation, so that its further calls are a response.
+    pub(super) knows_cancellation: bool,
+    /// Whether a timeout is dropping its future.
+    pub(super) is_timing_out: bool,
+    stoppable: BTreeMap<u32, Stoppable>,
+    /// The stoppable steps that have yet to be cancelled, and those that were.
+    cancelling: BTreeMap<u32, Reach>,
     cancelled: BTreeSet<u32>,
     /// Those whose futures were dropped in a shield.
     detached: BTreeSet<u32>,
@@ -70,8 +101,10 @@ impl Execution {
             is_revised: false,
             is_shielded: false,
             knows_limit: false,
+            knows_cancellation: false,
+            is_timing_out: false,
             stoppable: BTreeMap::new(),
-            cancelling: BTreeSet::new(),
+            cancelling: BTreeMap::new(),
             cancelled: BTreeSet::new(),
             detached: BTreeSet::new(),
             has_begun_stoppable: false,
@@ -96,13 +129,19 @@ impl Execution {
         let recorded = recorded.filter(|_| !is_repeated);
         self.steps.last += u32::from(recorded.is_none());
         let step = recorded.as_ref().map_or(self.steps.last, |recorded| recorded.step);
+        let policy = planned.options.policy;
         let stoppable = match &planned.work {
-            Work::Child(child, _) => Some(Some(child.clone())),
-            Work::Call(_) if planned.options.policy != ClosePolicy::Abandon => Some(None),
+            Work::Child(child, _) => {
+                Some(Stoppable { child: Some(child.clone()), policy, is_shielded: false })
+            }
+            Work::Call(_) if policy != Some(ClosePolicy::Abandon) => {
+                let is_cleanup = policy.is_none() && self.knows_cancellation;
+                Some(Stoppable { child: None, policy, is_shielded: is_cleanup })
+            }
             _ => None,
         };
-        self.has_begun_stoppable |= stoppable.is_some();
-        self.stoppable.extend(stoppable.map(|child| (step, child)));
+        self.has_begun_stoppable |= stoppable.as_ref().is_some_and(|it| !it.is_shielded);
+        self.stoppable.extend(stoppable.map(|it| (step, it)));
         if let Some(recorded) = recorded {
             return (step, Some(recorded.number));
         }
@@ -121,37 +160,51 @@ impl Execution {
         (step, None)
     }
 
-    pub(super) fn is_stoppable(&self, step: u32) -> bool {
-        self.stoppable.contains_key(&step)
+    /// Returns whether a cancellation reaches the step even if the function has seen that before.
+    pub(super) fn is_always_cancelled(&self, step: u32) -> bool {
+        self.stoppable.get(&step).is_some_and(|it| it.reach() == Reach::Always)
+    }
+
+    /// Notes that the function has seen its cancellation, if there is one. Returns whether there is.
+    pub(super) fn see_cancellation(&mut self) -> bool {
+        self.knows_cancellation |= self.waits.is_cancelled();
+        self.waits.is_cancelled()
     }
 
     /// Has a child or a call cancelled, unless it has ended or was cancelled before.
-    pub(super) fn cancel_step(&mut self, step: u32) {
-        let is_due = self.is_stoppable(step) && !self.cancelled.contains(&step);
-        self.cancelling.extend(is_due.then_some(step));
+    pub(super) fn cancel_step(&mut self, step: u32, reach: Reach) {
+        if self.stoppable.contains_key(&step) && !self.cancelled.contains(&step) {
+            let due = self.cancelling.entry(step).or_insert(reach);
+            *due = reach.max(*due);
+        }
     }
 
-    /// Returns the steps that a cancellation could reach, each with its child and whether it is in a
-    /// shield.
-    pub(super) fn stoppable(&self) -> Vec<(u32, Option<EntityId>, bool)> {
+    /// Returns the steps that a cancellation could reach.
+    pub(super) fn stoppable(&self) -> Vec<(u32, Stoppable)> {
         let mut shielded = self.detached.clone();
         if !self.stoppable.is_empty() {
             shielded.extend(self.waits.iter().filter_map(Wait::shielded_step));
         }
-        let all = self.stoppable.iter();
-        all.map(|(step, child)| (*step, child.clone(), shielded.contains(step))).collect()
+        let mut all = Vec::from_iter(self.stoppable.clone());
+        all.iter_mut().for_each(|(step, it)| it.is_shielded |= shielded.contains(step));
+        all
     }
 
     pub(super) fn cancel_unshielded(&mut self) {
-        let unshielded = self.stoppable().into_iter().filter(|(.., is_shielded)| !is_shielded);
-        unshielded.for_each(|(step, ..)| self.cancel_step(step));
+        let unshielded = self.stoppable().into_iter().filter(|(_, it)| !it.is_shielded);
+        unshielded.for_each(|(step, it)| self.cancel_step(step, it.reach()));
     }
 
     /// Takes the next step that must be cancelled, with its child.
-    pub(super) fn next_to_cancel(&mut self) -> Option<(u32, Option<EntityId>)> {
-        let step = self.cancelling.pop_first()?;
+    pub(super) fn next_to_cancel(
+        &mut self,
+        is_abandoned: impl Fn(u32) -> bool,
+    ) -> Option<(u32, Option<EntityId>)> {
+        let mut due = std::iter::from_fn(|| self.cancelling.pop_first());
+        let (step, _) =
+            due.find(|(step, reach)| *reach == Reach::Always || !is_abandoned(*step))?;
         self.cancelled.insert(step);
-        Some((step, self.stoppable.get(&step).cloned().flatten()))
+        Some((step, self.stoppable.get(&step).and_then(|it| it.child.clone())))
     }
 
     /// Handles what the function has left behind, once it waits or has ended. Only then is it known
@@ -178,6 +231,9 @@ impl Execution {
 
     /// Removes a future that was dropped.
     pub(super) fn drop_wait(&mut self, id: u32) {
+        if let Some(step) = self.waits.step(id).filter(|_| self.is_timing_out) {
+            self.cancel_step(step, Reach::UnlessAbandoned);
+        }
         let step = self.waits.remove(id).and_then(|wait| wait.shielded_step());
         self.detached.extend(step.filter(|step| self.stoppable.contains_key(step)));
     }
@@ -203,7 +259,10 @@ impl Execution {
                 self.waits.cancel();
                 self.cancel_unshielded();
             }
-            Record::Watched { ignored } => self.waits.ignored = Some(*ignored),
+            Record::Watched { ignored } => {
+                self.waits.ignored = Some(*ignored);
+                self.knows_cancellation |= *ignored > 0;
+            }
             Record::CancelledAgain { at, .. } => {
                 self.count(*at);
                 self.waits.last_cancelled = *at;

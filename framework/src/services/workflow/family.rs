@@ -3,7 +3,7 @@
 use duractor_journal::EntityId;
 
 use super::{
-    commands::{Adopt, CancelChild, ChildEnded, Dismiss, Terminate, TerminateChild, TerminateTree},
+    commands::{Adopt, CancelChild, ChildEnded, Dismiss, Terminate, TerminateChild},
     definition::Workflow,
     ending::{self, By, DELETED},
     history::History,
@@ -29,20 +29,6 @@ fn delivery(context: &Context) -> Option<(&EntityId, u64)> {
 /// Returns whether the sender's delivery with this number has started the run.
 fn is_child(history: &History, sender: &EntityId, number: u64) -> bool {
     history.parent().is_some_and(|parent| (&parent.id, parent.number) == (sender, number))
-}
-
-impl<W: Workflow> Run<W> {
-    /// Terminates the run. Replies whether it was running.
-    fn terminate(
-        (history, context): (&History, &Context),
-        cause: (By, &str),
-        is_tree: bool,
-    ) -> Effect<Self, bool> {
-        Self::batch(history, context, |batch| {
-            ending::terminate((Code::of::<W>(), history), batch, cause, is_tree);
-            history.is_running()
-        })
-    }
 }
 
 impl<W: Workflow> Handle<Adopt> for Run<W> {
@@ -90,7 +76,7 @@ impl<W: Workflow> Handle<TerminateChild> for Run<W> {
             (By::Parent, if it.is_tree { "its tree was terminated" } else { "its parent ended" });
         Self::batch(history, context, |batch| {
             if is_own {
-                ending::terminate((Code::of::<W>(), history), batch, cause, it.is_tree);
+                ending::terminate((Code::of::<W>(), history), batch, cause);
             }
         })
     }
@@ -104,13 +90,10 @@ impl<W: Workflow> Handle<ChildEnded> for Run<W> {
 
 impl<W: Workflow> Handle<Terminate> for Run<W> {
     fn handle(&self, history: &History, it: Terminate, context: &Context) -> Effect<Self, bool> {
-        Self::terminate((history, context), (By::Operator, &it.reason), false)
-    }
-}
-
-impl<W: Workflow> Handle<TerminateTree> for Run<W> {
-    fn handle(&self, history: &History, it: TerminateTree, cx: &Context) -> Effect<Self, bool> {
-        Self::terminate((history, cx), (By::Operator, &it.reason), true)
+        Self::batch(history, context, |batch| {
+            ending::terminate((Code::of::<W>(), history), batch, (By::Operator, &it.reason));
+            history.is_running()
+        })
     }
 }
 
@@ -118,12 +101,7 @@ impl<W: Workflow> Handle<Dismiss> for Run<W> {
     fn handle(&self, history: &History, it: Dismiss, context: &Context) -> Effect<Self, bool> {
         Self::batch(history, context, |batch| {
             if history.is_running() {
-                ending::terminate(
-                    (Code::of::<W>(), history),
-                    batch,
-                    (By::Removal, &it.reason),
-                    false,
-                );
+                ending::terminate((Code::of::<W>(), history), batch, (By::Removal, &it.reason));
             } else if batch.is_sweeping() {
                 ending::sweep(batch, None);
             } else if !history.has_started() && !history.records.is_empty() {

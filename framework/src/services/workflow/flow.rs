@@ -67,8 +67,11 @@ pub struct Flow {
 impl Flow {
     /// Calls an [activity](crate::activity), with the retries of its settings.
     ///
-    /// The step fails with [`StepError::Activity`] or [`StepError::ReplyLost`]. Dropping it does not
-    /// stop the call; see [`Step::cancel`] and [`with_close_policy`](Self::with_close_policy).
+    /// The step fails with [`StepError::Activity`] or [`StepError::ReplyLost`].
+    ///
+    /// The call is cancelled by [`Step::cancel`], by a [`timeout`](Self::timeout), by the run's
+    /// [cancellation](super::Cancel) and by the run's [end](Self::with_close_policy). Merely dropping
+    /// the step does not stop it.
     #[track_caller]
     pub fn call<A: Command>(&self, input: A) -> Step<A::Reply> {
         let input = match self.activities.contains(&A::NAME) {
@@ -191,21 +194,31 @@ impl Flow {
     /// Awaits a future, but drops it and fails with [`StepError::TimedOut`] after `timeout`. A
     /// cancellation does not end the timeout.
     ///
-    /// Dropping a step does not stop its work. Pass `&mut step` in order to
-    /// [cancel](Step::cancel) it afterwards.
+    /// The calls and children whose steps it drops are cancelled, even in a [`shield`](Self::shield),
+    /// unless they are [abandoned](super::ClosePolicy::Abandon). Commands to entities continue.
+    ///
+    /// An attempt that is already running can still succeed. To learn whether it has, pass
+    /// `&mut step`, which is not dropped, and then await [`step.cancel()`](Step::cancel).
     #[track_caller]
     pub fn timeout<F: Future>(
         &self,
         timeout: Duration,
         future: F,
     ) -> impl Future<Output = Result<F::Output, StepError>> + use<F> {
-        let sleep = self.shield(self.sleep(timeout));
-        async {
-            tokio::select! {
-                biased;
-                output = future => Ok(output),
-                slept = sleep => slept.and(Err(StepError::TimedOut)),
-            }
+        let (sleep, execution) = (self.shield(self.sleep(timeout)), self.execution.clone());
+        async move {
+            let slept = {
+                let future = pin!(future);
+                let slept = tokio::select! {
+                    biased;
+                    output = future => return Ok(output),
+                    slept = sleep => slept,
+                };
+                execution.borrow_mut().is_timing_out = true;
+                slept
+            };
+            execution.borrow_mut().is_timing_out = false;
+            slept.and(Err(StepError::TimedOut))
         }
     }
 
@@ -219,11 +232,11 @@ impl Flow {
     /// Returns whether the workflow has been [cancelled](super::Cancel).
     #[must_use]
     pub fn is_cancelled(&self) -> bool {
-        self.execution.borrow().waits.is_cancelled()
+        self.execution.borrow_mut().see_cancellation()
     }
 
-    /// Awaits a future whose sleeps, signals and children a [cancellation](super::Cancel) does not
-    /// affect.
+    /// Awaits a future whose sleeps, signals, calls and children a [cancellation](super::Cancel) does
+    /// not affect. A [`timeout`](Self::timeout) and the run's end still do.
     pub fn shield<F: Future>(&self, future: F) -> impl Future<Output = F::Output> + use<F> {
         self.shield_if(|_| true, future)
     }
@@ -257,7 +270,8 @@ impl Flow {
 
     /// Runs the compensations one after another, the newest first, in a [`shield`](Self::shield).
     ///
-    /// They get a flow without options. Dropping the future pauses the compensations, and the next call continues them.
+    /// They get a flow without options. Dropping the future pauses the compensations, and the next
+    /// call continues them. If the run ends instead, their steps follow their close policies.
     ///
     /// # Errors
     ///
@@ -383,7 +397,8 @@ impl Flow {
     ) -> Step<T> {
         let (execution, site) = (&mut *self.execution.borrow_mut(), Location::caller());
         let mut wait = Wait::new(goal, (site, likeness), execution.is_shielded);
-        wait.is_stoppable = step.as_ref().is_some_and(|(step, _)| execution.is_stoppable(*step));
+        wait.is_stoppable =
+            step.as_ref().is_some_and(|(step, _)| execution.is_always_cancelled(*step));
         let wait = execution.waits.add(wait);
         Step { execution: self.execution.clone(), wait, step, read }
     }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    commands::{Dismiss, Resume, Terminate, TerminateTree},
+    commands::{Dismiss, Resume, Terminate},
     committed::committed,
     ending::{DELETED, ERASED},
     metrics,
@@ -49,11 +49,9 @@ pub enum WorkflowChange {
     /// recorded steps from there on are discarded, so the code may repeat what they did.
     Restart,
     /// Ends a workflow without running its code, and so without compensation. Its calls get no
-    /// further attempt, and its children follow their [`ClosePolicy`](super::ClosePolicy).
+    /// further attempt. Its descendants are terminated too, even if it has ended itself, except for
+    /// those that are [abandoned](super::ClosePolicy::Abandon).
     Terminate,
-    /// Terminates a workflow and all its descendants, whatever their policies are. If the workflow
-    /// has ended, this still stops the calls and children that it has abandoned.
-    TerminateTree,
 }
 
 #[derive(Command)]
@@ -113,9 +111,6 @@ async fn change(inbound: Inbound<Change>) -> Result<bool, AskError> {
                 ask(&kind, &entity, &Resume).await?;
             }
             Ok(was_running)
-        }
-        WorkflowChange::TerminateTree => {
-            end(&kind, &entity, &TerminateTree { reason: reason.clone() }, reason).await
         }
     }
 }

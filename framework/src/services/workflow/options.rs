@@ -8,9 +8,14 @@ use crate::entity::call_options::CallOptions;
 /// steps that have not begun.
 impl Flow {
     /// Sets what happens to the calls and children that have not ended when the run ends.
+    /// By default, they are cancelled. Use [`ClosePolicy::Abandon`] for work that must outlive the
+    /// run or a [`timeout`](Self::timeout).
     #[must_use]
     pub fn with_close_policy(&self, policy: ClosePolicy) -> Self {
-        Self { options: StepOptions { policy, ..self.options.clone() }, ..self.clone() }
+        Self {
+            options: StepOptions { policy: Some(policy), ..self.options.clone() },
+            ..self.clone()
+        }
     }
 
     /// Sets the timeouts and retries of calls. Those that `options` does not set stay as they are.

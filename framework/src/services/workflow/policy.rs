@@ -8,21 +8,24 @@ use serde::{Deserialize, Serialize};
 ///
 /// A run ends when its function returns, and when it is terminated, deleted or erased. A
 /// continuation is not an end.
+///
+/// A step without a policy is treated like one with [`Cancel`](Self::Cancel), except that a call
+/// can [clean up after a cancellation](super::Cancel). A step keeps the policy with which it began.
 // This type is stored, so add variants only at the end.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum ClosePolicy {
-    /// The work continues, and its result is dropped. Only a termination still cancels a call.
-    #[default]
+    /// The work continues after the run's end or a [`timeout`](super::Flow::timeout), and its result
+    /// is dropped. A termination still cancels a call, and a cancellation still reaches a child.
     Abandon,
     /// A child gets a [`Cancel`](super::Cancel), and can clean up. A call gets no further attempt,
     /// and a running one is [interrupted](crate::activity::Attempt::interrupted).
     ///
     /// Such a call is also cancelled when its run is, unless it is in a
-    /// [`shield`](super::Flow::shield).
+    /// [`shield`](super::Flow::shield). Such a child is terminated when its run is.
+    #[default]
     Cancel,
-    /// A child is terminated, and then applies the policies of its own steps. For a call, this is
-    /// the same as `Cancel`.
+    /// A child is terminated, and so cannot clean up. For a call, this is the same as `Cancel`.
     Terminate,
 }
 
@@ -56,7 +59,7 @@ pub(super) enum Cause {
     /// The run was cancelled. This concerns the work of its earlier histories.
     Cancellation,
     End,
-    /// The run was terminated with all its descendants.
+    /// The run was terminated, and so are the descendants that are not abandoned.
     Tree,
 }
 
@@ -80,6 +83,7 @@ impl Owned {
             Cause::Cancellation if self.is_shielded => ClosePolicy::Abandon,
             Cause::Cancellation => ClosePolicy::Cancel,
             Cause::End => self.policy,
+            Cause::Tree if self.policy == ClosePolicy::Abandon => ClosePolicy::Abandon,
             Cause::Tree => ClosePolicy::Terminate,
         }
     }

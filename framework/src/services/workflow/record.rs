@@ -159,6 +159,7 @@ pub enum Record {
     #[event(name = "ordered")]
     Ordered { ties: Vec<(u32, u32, Vec<u32>)> },
     /// From here on, the run counts the waits that it begins after its cancellation, and that fail.
+    /// A function that has seen its cancellation continues as new with a count of at least 1.
     #[event(name = "cancellation-watched")]
     Watched { ignored: u32 },
     /// The waits that were held back fail now, because the function has ignored that many.

@@ -11,7 +11,7 @@ use std::{
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{
-    execution::Execution,
+    execution::{Execution, Reach},
     record::{Action, Signature, StepError, Value},
     steps::{Planned, StepOptions, Work},
 };
@@ -71,7 +71,7 @@ impl<T> Step<T> {
                 let planned = plan(Action::CancelCall, &what.name, (*step).into(), work);
                 self.execution.borrow_mut().begin(planned);
             }
-            Some((step, _)) => self.execution.borrow_mut().cancel_step(*step),
+            Some((step, _)) => self.execution.borrow_mut().cancel_step(*step, Reach::Always),
             None => {}
         }
         self
@@ -88,9 +88,16 @@ impl<T> Step<T> {
     pub(super) fn poll_value(&mut self, context: &Context<'_>) -> Poll<Result<Value, StepError>> {
         self.follow_exchange();
         let place = (context.waker(), std::ptr::from_ref(self).addr());
-        let Execution { waits, is_shielded, fault, .. } = &mut *self.execution.borrow_mut();
+        let execution = &mut *self.execution.borrow_mut();
+        let Execution { waits, is_shielded, fault, .. } = execution;
         let polled = fault.is_none().then(|| waits.poll(self.wait, place, *is_shielded));
-        polled.flatten().map_or(Poll::Pending, Poll::Ready)
+        let Some(result) = polled.flatten() else { return Poll::Pending };
+        // A child reports its cancellation in its output.
+        let is_child = self.step.as_ref().is_some_and(|(_, what)| what.action == Action::Child);
+        if result.is_err() || is_child {
+            execution.see_cancellation();
+        }
+        Poll::Ready(result)
     }
 }
 

@@ -45,7 +45,7 @@ impl Room {
 /// The options of a call or a child.
 #[derive(Clone, Default)]
 pub(super) struct StepOptions {
-    pub(super) policy: ClosePolicy,
+    pub(super) policy: Option<ClosePolicy>,
     pub(super) call: Option<CallOptions>,
     pub(super) key: Option<Rc<str>>,
 }

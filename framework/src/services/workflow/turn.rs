@@ -170,7 +170,7 @@ impl<'a> Turn<'a> {
     pub(super) fn lose_child(&mut self, child: &EntityId) {
         let is_it = |it: &EntityId| (it.kind(), it.key()) == (child.kind(), child.local_key());
         let mut steps = self.replay.execution().stoppable();
-        steps.retain(|(_, child, _)| child.as_ref().is_some_and(is_it));
+        steps.retain(|(_, it)| it.child.as_ref().is_some_and(is_it));
         for (step, ..) in steps {
             let Some(id) = self.replay.ledger.work(step) else { continue };
             self.end_step(id, Err(StepError::ChildTerminated(ending::ERASED.to_owned())));
@@ -220,7 +220,7 @@ impl<'a> Turn<'a> {
         if self.replay.execution().has_unrecorded() || self.batch.is_sweeping() {
             return None;
         }
-        ending::own_steps(&self.replay, &mut self.batch);
+        ending::own_steps(&self.replay, &mut self.batch, Cause::End);
         self.replay.execution().end.take()
     }
 
@@ -236,7 +236,8 @@ impl<'a> Turn<'a> {
         let keys = &self.replay.ledger.keys;
         let kept = keys.kept_seed(self.history.restarts);
         let seed = kept.unwrap_or_else(|| keys.seed_from(self.key("", 0)));
-        let ignored = self.replay.execution().waits.ignored;
+        let least = u32::from(self.replay.execution().knows_cancellation);
+        let ignored = self.replay.execution().waits.ignored.map(|ignored| ignored.max(least));
         self.batch.records.extend(ignored.map(|ignored| Record::Watched { ignored }));
         self.batch.records.extend(kept.map(|_| Record::SeedKept { counts: Vec::new() }));
         self.has_continued = true;
@@ -278,7 +279,12 @@ impl<'a> Turn<'a> {
 
     /// Passes a cancellation on to the next child or call. Returns `false` if there is none.
     fn cancel_step(&mut self) -> bool {
-        let Some((step, child)) = self.replay.execution().next_to_cancel() else { return false };
+        let is_abandoned = |step| {
+            let owned = self.replay.ledger.work(step).and_then(|id| self.batch.owned(id));
+            owned.is_none_or(|it| it.policy == ClosePolicy::Abandon)
+        };
+        let next = self.replay.execution().next_to_cancel(is_abandoned);
+        let Some((step, child)) = next else { return false };
         if let Some(id) = self.replay.ledger.work(step) {
             self.batch.cancel(id.number(), child);
         }
@@ -303,7 +309,8 @@ impl<'a> Turn<'a> {
         if self.replay.ledger.keys.has_seed() {
             what.digest = input;
         }
-        let owned = |child| Owned { child, policy: options.policy, is_shielded: false };
+        let policy = options.policy.unwrap_or_default();
+        let owned = |child| Owned { child, policy, is_shielded: false };
         let number = match work {
             Work::Call(input) => {
                 let key = match &options.key {
@@ -314,7 +321,7 @@ impl<'a> Turn<'a> {
                 if let Some(options) = options.call {
                     self.batch.request(SystemRequest::Configure(options));
                 }
-                if options.policy != ClosePolicy::Abandon {
+                if policy != ClosePolicy::Abandon {
                     self.batch.own(WorkId::Call(number), owned(None));
                 }
                 number

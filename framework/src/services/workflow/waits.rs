@@ -48,7 +48,7 @@ pub(super) struct Wait {
     failure: Option<StepError>,
     /// The form in which a cancellation reaches it, if it was created after one.
     late: Option<Source>,
-    /// Whether a cancellation is passed on to its child or call.
+    /// Whether its child or call is cancelled however often the function has ignored that.
     pub(super) is_stoppable: bool,
     /// Whether it was created or last polled in a shield.
     is_shielded: bool,

@@ -3,6 +3,7 @@
 mod clock_steps;
 mod cost;
 mod endings;
+mod giving_up;
 mod processes;
 mod property;
 mod replays;

@@ -7,7 +7,7 @@ fn continuation_loses_no_signal_and_keeps_the_history_short() {
     deploy(async |flow, total| {
         flow.set_progress::<Job>(&total);
         let Ok(Note(note)) = flow.signal().await else { return Ok(vec![total]) };
-        flow.call(Work(note)).await?;
+        flow.shield(flow.call(Work(note))).await?;
         flow.continue_as_new(Job(total + note)).await
     });
     in_both_modes(async |mut host| {
@@ -133,6 +133,7 @@ fn cancellation_reaches_a_child_whose_step_was_dropped_outside_a_shield() {
         if input > 0 {
             return flow.sleep(secs(5)).await.map(|()| vec![input]);
         }
+        let flow = flow.with_close_policy(ClosePolicy::Abandon);
         assert!(flow.timeout(secs(1), flow.child("a", Job(1))).await.is_err());
         flow.shield(async { drop(flow.child("b", Job(2))) }).await;
         flow.sleep(DAY).await.map(|()| vec![])

@@ -180,6 +180,8 @@ impl Workflow for Program {
 
     async fn run(self, flow: Flow) -> Vec<String> {
         let Self { seed, is_child, rounds, log } = self;
+        // Whether a cancelled call still succeeds depends on the crashes.
+        let flow = flow.with_close_policy(ClosePolicy::Abandon);
         let mut generator = Generator { rng: Rng::new(seed), is_child };
         let run = Interpreter { flow: flow.clone(), log: Rc::new(RefCell::new(log)) };
         // The calls keep the start and the end of a child from racing with its parent's commands.

@@ -276,6 +276,7 @@ fn tokio_timers_and_tasks_quarantine_the_run() {
 #[test]
 fn timeout_ends_the_wait_for_a_step_even_after_a_cancellation() {
     deploy(async |flow, _| {
+        let flow = flow.with_close_policy(ClosePolicy::Abandon);
         let fast = flow.timeout(secs(2), flow.call(Work(1_000))).await??;
         let mut slow = flow.call(Work(9_000));
         assert_eq!(flow.timeout(secs(2), &mut slow).await, Err(StepError::TimedOut));

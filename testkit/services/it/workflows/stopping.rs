@@ -10,12 +10,12 @@ async fn wait(flow: Flow) -> Output {
 }
 
 impl Host {
-    async fn status(&self, key: &str) -> WorkflowStatus<Output> {
+    pub(super) async fn status(&self, key: &str) -> WorkflowStatus<Output> {
         sleep(secs(3)).await;
         self.run(key).status().await.unwrap()
     }
 
-    async fn change(&self, key: &str, change: WorkflowChange) -> bool {
+    pub(super) async fn change(&self, key: &str, change: WorkflowChange) -> bool {
         self.node.inspect().change_workflow(self.run(key).id(), change, "a test").await.unwrap()
     }
 
@@ -51,15 +51,16 @@ fn cancellation_reaches_later_children_and_those_of_earlier_histories() {
         assert_eq!(host.status("held").await, WorkflowStatus::Running);
         sleep(secs(3)).await;
         assert_eq!(host.status("later").await, CANCELLED);
+        assert_eq!(host.status("earlier shielded").await, WorkflowStatus::Running);
         // This child has left its shield since.
         host.send(Cancel).await;
         assert_eq!(host.output().await, Err(StepError::Cancelled));
-        assert_eq!(host.status("earlier shielded").await, WorkflowStatus::Running);
+        assert_eq!(host.status("earlier shielded").await, CANCELLED, "its parent has ended");
     });
 }
 
 #[test]
-fn tree_is_terminated_after_its_quarantined_root_was() {
+fn termination_of_a_quarantined_run_reaches_its_descendants() {
     let family = async |flow: Flow, input| match input {
         0 => join(flow.child("child", Job(2)), flow.signal::<Note>()).await.0?,
         2 => join(flow.child("grandchild", Job(1)), flow.call(Work(0))).await.0?,
@@ -76,27 +77,30 @@ fn tree_is_terminated_after_its_quarantined_root_was() {
         host.crash().await;
         host.quarantine().await;
         assert!(host.change("1", WorkflowChange::Terminate).await);
-        assert_eq!(host.status("child").await, WorkflowStatus::Running);
-        assert!(!host.change("1", WorkflowChange::TerminateTree).await);
         let terminated = WorkflowStatus::Terminated("its tree was terminated".into());
         assert_eq!((host.status("grandchild").await, host.pending_calls().await), (terminated, 0));
     });
 }
 
 #[test]
-fn tree_includes_the_children_of_a_terminated_child() {
+fn termination_reaches_every_descendant_that_is_not_abandoned() {
     deploy(async |flow, depth| {
         if depth < 2 {
-            _ = flow.child(&format!("{}.", flow.key()), Job(depth + 1)).await;
+            let abandoning = flow.with_close_policy(ClosePolicy::Abandon);
+            drop(abandoning.child(&format!("{} abandoned", flow.key()), Job(2)));
+            _ = flow.shield(flow.child(&format!("{}.", flow.key()), Job(depth + 1))).await;
         }
         wait(flow).await
     });
-    on_host(async |host| {
+    in_both_modes(async |host| {
         host.send(Start(Job(0))).await;
-        assert!(host.change("1.", WorkflowChange::Terminate).await);
-        assert_eq!(host.status("1..").await, WorkflowStatus::Running);
-        assert!(host.change("1", WorkflowChange::TerminateTree).await);
-        assert!(matches!(host.status("1..").await, WorkflowStatus::Terminated(_)));
+        assert!(host.change("1", WorkflowChange::Terminate).await);
+        for key in ["1.", "1.."] {
+            assert!(matches!(host.status(key).await, WorkflowStatus::Terminated(_)), "{key}");
+        }
+        for key in ["1 abandoned", "1. abandoned"] {
+            assert_eq!(host.status(key).await, WorkflowStatus::Running, "{key}");
+        }
     });
 }
 
@@ -104,7 +108,7 @@ fn tree_includes_the_children_of_a_terminated_child() {
 fn call_with_a_policy_ends_with_a_cancellation_and_with_its_run() {
     deploy(async |flow, input| {
         let call = flow.with_close_policy(ClosePolicy::Cancel).call(Work(0));
-        drop(flow.call(Work(0)));
+        drop(flow.with_close_policy(ClosePolicy::Abandon).call(Work(0)));
         Ok(vec![flow.timeout(secs(input), call).await??])
     });
     in_both_modes(async |host| {

@@ -43,12 +43,14 @@ thread_local! {
 
 /// Begins a child or a failing call, and drops its step.
 async fn begin(flow: &Flow, rng: &mut Rng, name: String, depth: u64) {
-    let policy = [ClosePolicy::Abandon, ClosePolicy::Cancel, ClosePolicy::Terminate][rng.index(3)];
+    let policies = [ClosePolicy::Abandon, ClosePolicy::Cancel, ClosePolicy::Terminate];
+    let chosen = policies.get(rng.index(4)).copied();
+    let policy = chosen.unwrap_or(ClosePolicy::Cancel);
     let (is_child, is_shielded, seed) =
         (depth > 0 && rng.chance(0.6), rng.chance(0.2), rng.next_u64());
     let started = Started { parent: flow.key(), is_child, policy, is_shielded };
     OBSERVED.with_borrow_mut(|all| all.started.insert(name.clone(), started));
-    let flow = flow.with_close_policy(policy);
+    let flow = chosen.map_or_else(|| flow.clone(), |policy| flow.with_close_policy(policy));
     let step = async {
         match is_child {
             true => drop(flow.child(&name, Branch { seed, depth: depth - 1, round: 0 })),
@@ -120,7 +122,6 @@ enum Stop {
     Return,
     Cancel,
     Terminate,
-    TerminateTree,
     Delete,
     Erase,
 }
@@ -129,8 +130,8 @@ enum Stop {
 fn reaches(root: Stop, all: &BTreeMap<String, Started>, name: &str) -> Option<Stop> {
     let Some(work) = all.get(name) else { return Some(root) };
     Some(match (reaches(root, all, &work.parent)?, work.policy) {
-        (Stop::TerminateTree, _) => Stop::TerminateTree,
-        (Stop::Terminate, _) if !work.is_child => Stop::Terminate,
+        (Stop::Terminate, ClosePolicy::Abandon) if work.is_child => return None,
+        (Stop::Terminate, _) => Stop::Terminate,
         // A cancellation may make the child return before its termination arrives.
         (_, ClosePolicy::Terminate) => Stop::Return,
         (_, ClosePolicy::Cancel) => Stop::Cancel,
@@ -146,7 +147,6 @@ async fn stop(node: &Node, how: Stop) -> Result<(), duractor::BoxError> {
         Stop::Return => _ = root.signal(Order(None)).await?,
         Stop::Cancel => _ = root.cancel().await?,
         Stop::Terminate => _ = change(WorkflowChange::Terminate).await?,
-        Stop::TerminateTree => _ = change(WorkflowChange::TerminateTree).await?,
         Stop::Delete => _ = root.delete().await?,
         Stop::Erase => _ = node.force_erase(root.id()).await?,
     }
@@ -169,14 +169,7 @@ async fn observe(
     for order in &orders {
         run(&node, "root")?.signal(Order(Some(*order))).await?;
     }
-    let stops = [
-        Stop::Return,
-        Stop::Cancel,
-        Stop::Terminate,
-        Stop::TerminateTree,
-        Stop::Delete,
-        Stop::Erase,
-    ];
+    let stops = [Stop::Return, Stop::Cancel, Stop::Terminate, Stop::Delete, Stop::Erase];
     let (how, crash_at) = (stops[rng.index(stops.len())], rng.below(3));
     // Without orders, the stop can arrive while the tree still grows.
     sleep(millis(if orders.is_empty() { rng.below(200) } else { 3_000 })).await;

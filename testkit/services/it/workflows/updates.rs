@@ -17,7 +17,7 @@ impl Workflow for Cart {
 
     async fn run(self, flow: Flow) -> u64 {
         let Ok((AddItem(ms), responder)) = flow.update().await else { return self.0 };
-        let total = self.0 + flow.call(Work(ms)).await.unwrap();
+        let total = self.0 + flow.shield(flow.call(Work(ms))).await.unwrap();
         match ms {
             13 => drop(responder),
             99 => return total,

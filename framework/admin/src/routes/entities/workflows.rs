@@ -19,7 +19,6 @@ pub(super) fn register(registry: &mut Registry) {
     registry.add_for_tenants(Access::Viewer, routes!(workflow_timeline));
     registry.add_for_tenants(Access::Operator, routes!(restart_workflow));
     registry.add_for_tenants(Access::Operator, routes!(terminate_workflow));
-    registry.add_for_tenants(Access::Operator, routes!(terminate_workflow_tree));
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -148,10 +147,11 @@ async fn restart_workflow(
     }
 }
 
-/// Ends a workflow without running its code, even if it is quarantined.
+/// Ends a workflow and its descendants without running their code, even if it is quarantined.
 #[utoipa::path(post, path = "/api/v1/entities/{kind}/{key}/workflow/terminate", tag = "entities",
     params(EntityPath, KeyParams), request_body = Reason,
-    responses((status = OK, description = "The workflow has ended", body = Done)))]
+    responses((status = OK, description = "The workflow has ended, and its descendants will",
+        body = Done)))]
 async fn terminate_workflow(
     State(context): State<Shared>,
     Extension(user): Extension<User>,
@@ -166,29 +166,6 @@ async fn terminate_workflow(
         false => format!("{id} is not running"),
     };
     Ok(Json(Done { message }))
-}
-
-/// Terminates a workflow and all its descendants, even if the workflow itself has ended.
-#[utoipa::path(post, path = "/api/v1/entities/{kind}/{key}/workflow/terminate-tree",
-    tag = "entities", params(EntityPath, KeyParams), request_body = Reason,
-    responses((status = OK, description = "The workflow has ended, and its descendants will",
-        body = Done)))]
-async fn terminate_workflow_tree(
-    State(context): State<Shared>,
-    Extension(user): Extension<User>,
-    Extension(scope): Extension<Scope>,
-    Path(path): Path<EntityPath>,
-    Query(KeyParams { key }): Query<KeyParams>,
-    JsonBody(Reason { reason }): JsonBody<Reason>,
-) -> ApiResult<Done> {
-    let id = path.id(&scope, key)?;
-    let done = match change(&context, &user, &id, WorkflowChange::TerminateTree, &reason).await? {
-        true => format!("terminated {id}"),
-        false => format!("{id} is not running"),
-    };
-    Ok(Json(Done {
-        message: format!("{done}; any descendants that it still has are being terminated"),
-    }))
 }
 
 async fn change(

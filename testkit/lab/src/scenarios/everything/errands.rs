@@ -110,7 +110,7 @@ impl Workflow for Chore {
 /// Makes the call and waits for a cancellation, whose compensation sleeps before it answers.
 async fn answer_in_compensation(chore: Chore, flow: &Flow) -> Result<(), StepError> {
     let Chore { write, diary, started } = chore;
-    flow.call(Question(write, started)).await?;
+    flow.shield(flow.call(Question(write, started))).await?;
     flow.on_rollback(move |flow| answer(flow, write, diary));
     flow.on_rollback(move |flow| flow.sleep(pause(write) / 2));
     assert_eq!(flow.sleep(Duration::from_secs(86_400)).await, Err(StepError::Cancelled));
