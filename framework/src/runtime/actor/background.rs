@@ -76,6 +76,8 @@ struct Inner {
     overdue: BTreeSet<Slot>,
     /// The reminder that was started last. The next waits until it is handled, stashed or failing.
     awaited: Option<u64>,
+    /// When the incarnation first had work. Calls wait for the reminders that were overdue then.
+    began: Option<Timestamp>,
     call_cursor: Cursor,
     /// The calls that may have to start although the cursor has passed them.
     unchecked_calls: BTreeSet<u64>,
@@ -330,6 +332,7 @@ impl Incarnation {
         known.reminder = known.reminder.max(committed.reminder);
         known.call = known.call.max(committed.call);
         let now = shared.env.clock.now();
+        inner.began.get_or_insert(now);
         if is_ahead(shared, core.meta(), now)
             && let Entry::Vacant(free) = inner.running.entry(WorkItem::Realign)
         {
@@ -475,6 +478,11 @@ impl Incarnation {
         let (Some(core), Some(inner)) = (&self.core, &mut self.background_work.inner) else {
             return;
         };
+        // A deadline that has passed while the entity was down may cancel a call.
+        let awaited = inner.awaited.and_then(|id| core.meta().reminders()?.get(id));
+        if awaited.is_some_and(|(_, reminder)| Some(reminder.due) < inner.began) {
+            return;
+        }
         let committed = inner.committed.call;
         let Some(timetable) = core.meta().call_timetable() else { return };
         let newly_due = timetable.newly_due(&mut inner.call_cursor, committed, now);
