@@ -201,6 +201,9 @@ type Updated<S> = Result<<S as Command>::Reply, UpdateError>;
 
 impl<W: Workflow, S: Command> Handle<Update<S>> for Run<W> {
     fn handle(&self, history: &History, it: Update<S>, cx: &Context) -> Effect<Self, Updated<S>> {
+        if !history.is_running() {
+            return Effect::reply(Err(UpdateError::Ended));
+        }
         let mut effect = Self::signal((history, cx), &Signal(it.0), Some(Update::<S>::NAME)).effect;
         let reply = match effect.waiter() {
             Some(_) => ReplySource::Elsewhere,

@@ -27,6 +27,8 @@ use crate::{
 /// Sends a signal, and waits for the reply that the function gives it with [`Flow::update`]. Any
 /// of the workflow's [signals](super::Workflow::Signals) can be sent in this way.
 ///
+/// Unlike a signal, an update cannot precede the start, and fails with [`UpdateError::Ended`].
+///
 /// The update stays with the run if the caller stops waiting. A retry with the same
 /// [request id](crate::entities::Ask::request_id) is not another update, and gets the same reply.
 #[derive(Debug, Clone)]
@@ -36,8 +38,9 @@ pub struct Update<S>(pub S);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum UpdateError {
-    /// The run ended before the function took the update.
-    #[error("the workflow ended before it took the update")]
+    /// The run has ended before the function took the update, or does not exist. No later run with
+    /// its key gets the update.
+    #[error("the workflow is not running, and has not taken the update")]
     Ended,
     /// The function may have acted on the update. It dropped the [`Responder`] or continued as new
     /// with it, or took the update as a signal. Or an operator terminated or removed the run.

@@ -42,10 +42,10 @@ fn update_is_taken_once_and_answered_across_crashes_and_continuations() {
             let id = RequestId::new(&ms.to_string()).unwrap();
             cart(host).update(AddItem(ms)).request_id(id).timeout(secs(2)).into_future()
         };
-        // Both wait for the start, and the second for a continuation too.
+        cart(&host).start(Cart(0)).await.unwrap();
+        // The second waits for a continuation.
         let (first, second) = join(add(&host, 3_000), add(&host, 1_000)).await;
         assert!(first.unwrap_err().is_transient() && second.is_err());
-        cart(&host).start(Cart(0)).await.unwrap();
         host.crash_for(secs(1)).await;
         sleep(secs(2)).await;
         assert_eq!(add(&host, 3_000).await.unwrap(), 3_000);
@@ -83,15 +83,31 @@ fn update_without_a_reply_says_whether_it_was_taken() {
 fn waiting_updates_leave_room_for_other_commands_and_fail_with_a_deletion() {
     on_host(async |host| {
         let (run, mut updates) = (cart(&host), Vec::new());
+        run.start(Cart(0)).await.unwrap();
         for _ in 0..11 {
-            let update = |_| run.update(AddItem(1)).timeout(DAY).into_future();
+            let update = |_| run.update(AddItem(0)).timeout(DAY).into_future();
             updates.extend((0..100).map(update));
             sleep(millis(100)).await;
         }
-        assert_eq!(run.status().await.unwrap(), WorkflowStatus::NotStarted);
+        assert_eq!(run.status().await.unwrap(), WorkflowStatus::Running);
         run.delete().await.unwrap();
         for update in join_all(updates).await {
             assert_eq!(update.unwrap_err().rejected(), Some(UpdateError::Unanswered));
+        }
+    });
+}
+
+#[test]
+fn update_to_a_run_that_does_not_exist_fails_and_reaches_no_later_run() {
+    on_host(async |host| {
+        let run = cart(&host);
+        // The run has never existed at first, and is deleted the second time.
+        for _ in 0..2 {
+            let refused = run.update(AddItem(7)).await.unwrap_err();
+            assert_eq!(refused.rejected(), Some(UpdateError::Ended));
+            run.start(Cart(0)).await.unwrap();
+            assert_eq!(run.update(AddItem(1)).await.unwrap(), 1);
+            run.delete().await.unwrap();
         }
     });
 }
