@@ -25,6 +25,8 @@ pub struct Context {
     pub(crate) metadata: Metadata,
     /// The numbers after which those of the effect's deliveries and calls begin.
     pub(crate) numbers: AssignedNumbers,
+    /// Whether a command waits for a call, so that a deletion would drop its reply.
+    pub(crate) has_waiters: bool,
 }
 
 impl Context {
@@ -37,6 +39,7 @@ impl Context {
             origin: None,
             metadata: Metadata::new(),
             numbers: AssignedNumbers::default(),
+            has_waiters: false,
         }
     }
 

@@ -28,6 +28,7 @@ impl StateMachine {
         self.context.request_id.clone_from(&envelope.options().request_id);
         self.context.origin.clone_from(&envelope.options().origin);
         self.context.numbers = self.meta.last_numbers(now);
+        self.context.has_waiters = self.meta.has_waiters();
         let is_multi_site = rules.settings.multi_site;
         if is_multi_site && let Some(event) = envelope.take_remote_event() {
             return self.merge(rules, now, event);

@@ -116,6 +116,8 @@ pub(crate) struct Activities {
     pub(super) timetable: Timetable,
     /// The numbers of the calls for which commands wait, by their senders.
     pub(super) awaited: BTreeMap<Sender, u64>,
+    /// How many calls have a waiter, with or without a sender.
+    pub(super) waiting: usize,
     /// The call for which all of the entity's commands wait.
     pub(super) exclusive: Option<u64>,
 }
@@ -160,7 +162,7 @@ impl Activities {
             self.exclusive = Some(number);
         }
         self.awaited.extend(waiter.sender.clone().map(|sender| (sender, number)));
-        call.waiter = Some(Arc::new(waiter));
+        self.waiting += usize::from(call.waiter.replace(Arc::new(waiter)).is_none());
     }
 
     pub(super) fn end(&mut self, number: u64) {
@@ -184,12 +186,14 @@ impl Activities {
         if call.stop.is_some() || call.input.command != PROMISE {
             self.timetable.insert((call.due, number), call.revision);
         }
+        self.waiting += usize::from(call.waiter.is_some());
         self.pending.insert(number, Counted(call));
     }
 
     fn remove(&mut self, number: u64) -> Option<PendingCall> {
         let Counted(call) = self.pending.remove(&number)?;
         self.timetable.remove(call.revision);
+        self.waiting -= usize::from(call.waiter.is_some());
         Some(call)
     }
 

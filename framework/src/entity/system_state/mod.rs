@@ -232,6 +232,11 @@ impl SystemState {
         self.parts.as_ref()?.activities.exclusive
     }
 
+    /// Returns whether a command waits for a call.
+    pub(crate) fn has_waiters(&self) -> bool {
+        self.parts.as_ref().is_some_and(|parts| parts.activities.waiting > 0)
+    }
+
     pub(crate) fn call_timetable(&self) -> Option<&Timetable> {
         self.parts.as_ref().map(|parts| &parts.activities.timetable)
     }

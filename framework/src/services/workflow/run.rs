@@ -320,12 +320,12 @@ impl<W: Workflow> Handle<Resume> for Run<W> {
 }
 
 impl<W: Workflow> Handle<Expire> for Run<W> {
-    fn handle(&self, history: &History, _: Expire, _: &Context) -> Effect<Self, ()> {
+    fn handle(&self, history: &History, _: Expire, context: &Context) -> Effect<Self, ()> {
         let mut effect = ErasedEffect::default();
-        match history.ownership.sweep {
-            // A deletion would end the sweep.
-            Some(_) => effect.requests.push(requests::expire(Duration::from_secs(1))),
-            None => effect.delete = history.end.is_some(),
+        // A deletion would end the sweep, and drop the replies to updates.
+        match history.ownership.sweep.is_some() || context.has_waiters {
+            true => effect.requests.push(requests::expire(Duration::from_secs(1))),
+            false => effect.delete = history.end.is_some(),
         }
         Effect { effect, reply: ReplySource::Ready(()) }
     }

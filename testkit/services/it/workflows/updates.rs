@@ -8,6 +8,8 @@ commands! {
     /// Replies with the total so far, after this many milliseconds.
     struct AddItem(u64) -> u64;
     struct Cart(u64) -> u64;
+    /// Answers one update, and is deleted as soon as possible.
+    struct Quote -> ();
 }
 
 impl Workflow for Cart {
@@ -27,8 +29,21 @@ impl Workflow for Cart {
     }
 }
 
+impl Workflow for Quote {
+    const KIND: &'static str = "quote";
+    const RETENTION: Option<Duration> = Some(Duration::ZERO);
+    type Activities = ();
+    type Signals = (AddItem,);
+
+    async fn run(self, flow: Flow) {
+        let (AddItem(ms), responder) = flow.update().await.unwrap();
+        flow.sleep(millis(ms)).await.unwrap();
+        responder.reply(ms);
+    }
+}
+
 pub(super) fn register(node: NodeBuilder) -> NodeBuilder {
-    node.workflow::<Cart>().workflow::<Shopper>().register(Stock)
+    node.workflow::<Cart>().workflow::<Quote>().workflow::<Shopper>().register(Stock)
 }
 
 fn cart(host: &Host) -> EntityRef<Run<Cart>> {
@@ -109,6 +124,19 @@ fn update_to_a_run_that_does_not_exist_fails_and_reaches_no_later_run() {
             assert_eq!(run.update(AddItem(1)).await.unwrap(), 1);
             run.delete().await.unwrap();
         }
+    });
+}
+
+#[test]
+fn updates_are_answered_before_a_run_without_retention_is_deleted() {
+    on_host(async |host| {
+        let run = host.node.entity::<Run<Quote>>("1").unwrap();
+        run.start(Quote).await.unwrap();
+        let add = |ms| run.update(AddItem(ms)).into_future();
+        let (taken, left) = join(add(100), add(1)).await;
+        assert_eq!((taken.unwrap(), left.unwrap_err().rejected()), (100, Some(UpdateError::Ended)));
+        sleep(secs(2)).await;
+        assert_eq!(run.status().await.unwrap(), WorkflowStatus::NotStarted);
     });
 }
 
