@@ -398,7 +398,7 @@ fn drain_interrupts_attempts_and_waits_for_them() {
             .activity(once, |_: Email, _| async { Ok(()) })
     };
     passes(Sim::new(app).nodes(3).shards(1), 1, async |world: World| {
-        for plan in [Plan::Count(10), Plan::TakeMs(3_300)] {
+        for plan in [Plan::Count(10), Plan::TakeMs(7_000)] {
             world.ask::<Order, _>("1", Pay(plan)).await.unwrap();
         }
         world.advance(millis(2_500)).await;

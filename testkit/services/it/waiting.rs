@@ -247,7 +247,8 @@ fn retry_joins_the_call_and_gets_the_reply_after_a_failover() {
 /// A router sends a command again if it has had no effect, which would make a second call.
 #[test]
 fn caller_without_request_id_is_not_repeated_after_a_handover() {
-    passes(sim(), 1, async |world: World| {
+    // The handoff waits for a quarter of this, and so less than the attempt takes.
+    passes(sim().config("timing.operation_timeout_ms", 5_000), 1, async |world: World| {
         let account = account(&world, 1, 5_000).await;
         let next = account.owner().unwrap().0 % 3 + 1;
         let cluster = world.cluster(next).unwrap();

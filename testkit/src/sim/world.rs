@@ -272,6 +272,8 @@ impl Site for Inner {
             ("timing.election_max_ms", "600".into()),
             ("log.segment_bytes", SEGMENT_BYTES.to_string()),
             ("timing.join_timeout_ms", "5000".into()),
+            // A handoff waits for a quarter of this, which must not be less than the default's 5 s.
+            ("timing.operation_timeout_ms", "20000".into()),
         ]);
         let zone = (id.0 - 1).checked_rem(self.setup.zones);
         values.extend(zone.map(|zone| ("node.zone", format!("zone-{zone}"))));

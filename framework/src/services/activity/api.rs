@@ -63,8 +63,9 @@ impl ActivitySettings {
     /// and for their results to be committed. Defaults to 5 s, and is limited to half of the node's
     /// [`shutdown_timeout`](crate::NodeBuilder::shutdown_timeout).
     ///
-    /// A planned move of a shard, as in a drain, waits too, but for at most 5 s. An attempt that
-    /// takes longer is dropped, and repeated by the shard's next owner.
+    /// A planned move of a shard, as in a drain, waits too, but for at most 5 s or a quarter of
+    /// `timing.operation_timeout_ms`, whichever is less. An attempt that takes longer is dropped,
+    /// and repeated by the shard's next owner.
     pub fn shutdown_grace(self, shutdown_grace: Duration) -> Self {
         Self { shutdown_grace, ..self }
     }
