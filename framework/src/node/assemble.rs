@@ -187,6 +187,7 @@ pub(super) async fn assemble(
         services: Arc::new(services),
         lifecycle,
         events,
+        scope: None,
     };
     let started = started.and_then(|()| Running::keep(node.clone()));
     if started.is_err() {

@@ -42,6 +42,7 @@ impl Node {
         &self,
         selection: Selection,
     ) -> Result<BoxStream<'static, Result<Bytes, AskError>>, AskError> {
+        let selection = self.confine(selection, |it, tenant| it.tenant(tenant.clone()));
         export(self.shared.clone(), selection).await
     }
 
@@ -66,7 +67,7 @@ impl Node {
     /// # Ok(()) }
     /// ```
     pub async fn import(&self, import: Import) -> Result<ImportReport, ImportError> {
-        self.import_boxed(import).await
+        self.import_boxed(self.confine(import, |it, tenant| it.into_tenant(tenant.clone()))).await
     }
 
     #[inline(never)]

@@ -1,5 +1,7 @@
 //! A node's lineage, and resuming the work that a restore has paused.
 
+use duractor_journal::Tenant;
+
 use super::Node;
 use crate::{
     cluster::model::lineage::{Lineage, LineageState, lineage_entity},
@@ -60,7 +62,8 @@ impl Node {
             return Ok(false);
         }
         let id = lineage_entity(self.shared.map.initial())?;
-        let was_paused = self.entity::<Lineages>(id.key())?.ask(ResumeWork {}).await?;
+        let record = self.tenant(Tenant::DEFAULT).entity::<Lineages>(id.key())?;
+        let was_paused = record.ask(ResumeWork {}).await?;
         if watch.is_known() {
             watch.update(LineageState { paused: false, ..watch.state() }, true);
         }

@@ -101,20 +101,23 @@ pub struct Node {
     services: Arc<Services>,
     lifecycle: Arc<parts::Lifecycle>,
     events: Arc<events::EventSource>,
+    /// Set if this is the handle of a named tenant's activity.
+    scope: Option<Arc<tenant::Scope>>,
 }
 
 impl Node {
     /// Returns a reference to the entity of kind `E` with this key. The entity need not exist; one
     /// without events has the default state.
     ///
-    /// The entity belongs to the default tenant. Use [`tenant`](Self::tenant) for other tenants.
+    /// The entity belongs to the default tenant or, [in an activity](crate::activity::Attempt::node),
+    /// to the caller's. Use [`tenant`](Self::tenant) for other tenants.
     ///
     /// # Errors
     ///
     /// - [`AskError::NotRegistered`] if the kind is not registered on this node.
     /// - [`AskError::InvalidId`] if the key is invalid.
     pub fn entity<E: EventSourced>(&self, key: &str) -> Result<EntityRef<E>, AskError> {
-        EntityRef::find(&self.kinds, key).map(EntityRef::limited)
+        EntityRef::find_in(&self.kinds, &self.own_tenant(), key).map(EntityRef::limited)
     }
 
     /// Returns one page of the keys of a kind's entities, starting after the key `after`, or from
@@ -157,7 +160,7 @@ impl Node {
         after: Option<&str>,
         max: usize,
     ) -> Result<Vec<String>, AskError> {
-        self.keys_in(&Tenant::DEFAULT, E::KIND, after, max).await
+        self.keys_in(&self.own_tenant(), E::KIND, after, max).await
     }
 
     async fn keys_in(
@@ -191,6 +194,9 @@ impl Node {
     /// [`NodeBuilder::session`] sets its lease duration and label.
     #[must_use]
     pub fn session(&self) -> &Session {
+        if let Some(scope) = &self.scope {
+            return scope.session(self);
+        }
         let CoordinationService { sessions, options, .. } = self.services.get();
         sessions.own(&self.shared, &self.kinds, options)
     }
@@ -198,6 +204,7 @@ impl Node {
     /// Opens an additional session, which has its own lease and ends independently.
     #[must_use]
     pub fn open_session(&self, options: SessionOptions) -> Session {
+        let options = self.confine(options, SessionOptions::in_tenant);
         self.services.get::<CoordinationService>().sessions.open(&self.shared, &self.kinds, options)
     }
 
@@ -268,7 +275,7 @@ impl Node {
     ///
     /// Fails like a command to an entity.
     pub async fn reset_schedule(&self, name: &str) -> Result<bool, AskError> {
-        self.entity::<Schedules>(name)?.ask(ResetSchedule {}).await
+        self.tenant(Tenant::DEFAULT).entity::<Schedules>(name)?.ask(ResetSchedule {}).await
     }
 
     /// Returns the counts of command outcomes so far.

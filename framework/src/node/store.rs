@@ -24,13 +24,13 @@ impl NodeBuilder {
 }
 
 impl Node {
-    /// Returns the store of this type, with the keys of the default tenant.
+    /// Returns the store of this type, with the same tenant as [`entity`](Self::entity).
     ///
     /// # Errors
     ///
     /// Returns [`AskError::NotRegistered`] if the store is not [registered](NodeBuilder::store).
     pub fn store<T: Storable>(&self) -> Result<Store<T>, AskError> {
-        self.store_in(Tenant::DEFAULT)
+        self.store_in(self.own_tenant())
     }
 
     pub(super) fn store_in<T: Storable>(&self, tenant: Tenant) -> Result<Store<T>, AskError> {

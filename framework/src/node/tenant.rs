@@ -1,6 +1,10 @@
 //! Handles that reach the entities of only one tenant.
 
-use std::{fmt, time::Duration};
+use std::{
+    fmt,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use duractor_journal::{Tenant, wait::Boxed};
@@ -35,12 +39,46 @@ impl Node {
     /// Returns a handle that reaches only the entities of one tenant.
     #[must_use]
     pub fn tenant(&self, tenant: Tenant) -> TenantNode {
-        TenantNode { node: self.clone(), tenant }
+        TenantNode { node: Self { scope: None, ..self.clone() }, tenant }
     }
 
     /// Replaces the tenants' rate limits on this node.
     pub fn set_tenant_limits(&self, limits: &TenantsSection) {
         self.shared.tenant_limiter.configure(limits);
+    }
+
+    /// Returns a handle that addresses this tenant wherever a node addresses the default tenant or
+    /// all of them. For the default tenant, that is the node itself.
+    pub(super) fn within(&self, tenant: Tenant) -> Self {
+        let is_named = !tenant.is_default();
+        let scope = is_named.then(|| Arc::new(Scope { tenant, session: OnceLock::new() }));
+        Self { scope, ..self.clone() }
+    }
+
+    /// Returns the tenant to which this handle's keys belong.
+    pub(super) fn own_tenant(&self) -> Tenant {
+        self.confine(Tenant::DEFAULT, |_, tenant| tenant.clone())
+    }
+
+    /// Restricts a request to this handle's tenant, if it has a named one.
+    pub(super) fn confine<T>(&self, request: T, restrict: fn(T, &Tenant) -> T) -> T {
+        match &self.scope {
+            Some(scope) => restrict(request, &scope.tenant),
+            None => request,
+        }
+    }
+}
+
+/// The named tenant that a [`Node`] handle addresses.
+pub(super) struct Scope {
+    tenant: Tenant,
+    session: OnceLock<Session>,
+}
+
+impl Scope {
+    /// Returns the node's own session for the tenant.
+    pub(super) fn session(&self, node: &Node) -> &Session {
+        self.session.get_or_init(|| node.tenant(self.tenant.clone()).session())
     }
 }
 

@@ -59,11 +59,6 @@ impl<E: EventSourced> Clone for EntityRef<E> {
 }
 
 impl<E: EventSourced> EntityRef<E> {
-    /// Returns a reference to the default tenant's entity of kind `E` with this key.
-    pub(crate) fn find(kinds: &Kinds, key: &str) -> Result<Self, AskError> {
-        Self::find_in(kinds, &Tenant::DEFAULT, key)
-    }
-
     /// Returns a reference to a tenant's entity of kind `E` with this key.
     pub(crate) fn find_in(kinds: &Kinds, tenant: &Tenant, key: &str) -> Result<Self, AskError> {
         let kind = find_kind::<E>(kinds)?;

@@ -94,13 +94,6 @@ impl<V: 'static> EventQuery<V> {
         self
     }
 
-    /// Selects only the entities of one tenant, instead of those of all tenants.
-    #[must_use]
-    pub fn tenant(mut self, tenant: &Tenant) -> Self {
-        self.conditions.tenant = tenant.into();
-        self
-    }
-
     /// Selects only the entities with this key within their tenant.
     #[must_use]
     pub fn key(mut self, key: impl Into<String>) -> Self {
@@ -131,6 +124,13 @@ impl<V: 'static> EventQuery<V> {
 }
 
 impl<V> EventQuery<V> {
+    /// Selects only the entities of one tenant, instead of those of all tenants.
+    #[must_use]
+    pub fn tenant(mut self, tenant: &Tenant) -> Self {
+        self.conditions.tenant = tenant.into();
+        self
+    }
+
     /// Returns a filter for the journal that matches at least the selected records.
     pub(crate) fn filter(&self) -> Filter {
         let mut filter = self.conditions.clone();

@@ -1,5 +1,6 @@
 //! Tests of tenants.
 
+mod activities;
 mod data;
 mod isolation;
 mod limits;
