@@ -1,5 +1,8 @@
 //! A store in a directory.
 //!
+//! Only their owner can access the files and directories that it creates. `object_store` would let
+//! every user read them, so it does not write them.
+//!
 //! An upload writes `NAME#N` and then renames it. `object_store` hides such files, so one that a
 //! killed process left would keep its data and keys forever. This store lists and deletes them like
 //! objects.
@@ -20,13 +23,19 @@ use std::{
 };
 
 use bytes::Bytes;
-use duractor_journal::Env;
+use duractor_journal::{
+    Env,
+    disk::{Disk, DiskFile, StdDisk, create_dir_durably},
+};
 use futures_util::{
     StreamExt, TryFutureExt,
     stream::{self, BoxStream},
 };
 
-use super::{Store, StoreError, StoreFuture, objects::Objects};
+use super::{
+    Store, StoreError, StoreFuture,
+    objects::{Objects, STALLED, time_limit},
+};
 use crate::format::names;
 
 pub(super) struct Directory {
@@ -74,6 +83,58 @@ fn find(root: &Path, dir: &str, found: &mut Vec<String>) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Creates the first unused temporary file for `path`, and any missing directory.
+fn create_temporary(dir: &Path, path: &Path) -> io::Result<(PathBuf, Arc<dyn DiskFile>)> {
+    let (mut number, mut has_dir) = (1, false);
+    loop {
+        let mut temporary = path.to_owned();
+        temporary.as_mut_os_string().push(format!("#{number}"));
+        match StdDisk.create(&temporary) {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => number += 1,
+            Err(error) if error.kind() == ErrorKind::NotFound && !has_dir => {
+                create_dir_durably(&StdDisk, dir)?;
+                has_dir = true;
+            }
+            file => return Ok((temporary, file?)),
+        }
+    }
+}
+
+/// Gives a temporary file its final name. Returns false if it must not replace the file there.
+type Publish = fn(&Path, &Path) -> io::Result<bool>;
+
+fn replace(temporary: &Path, path: &Path) -> io::Result<bool> {
+    fs::rename(temporary, path).map(|()| true)
+}
+
+fn link(temporary: &Path, path: &Path) -> io::Result<bool> {
+    match fs::hard_link(temporary, path) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(false),
+        Err(error) => Err(error),
+        Ok(()) => {
+            // The write has succeeded, and a sweep removes a name that remains.
+            let _ = fs::remove_file(temporary);
+            Ok(true)
+        }
+    }
+}
+
+/// Writes a file atomically and durably. Returns whether it was published.
+fn write(path: &Path, contents: &[u8], publish: Publish) -> io::Result<bool> {
+    let dir = path.parent().ok_or(ErrorKind::InvalidInput)?;
+    let (temporary, file) = create_temporary(dir, path)?;
+    let written = file.write_at(0, contents).and_then(|()| file.sync_data());
+    // Some FUSE mounts upload a file only when it is closed.
+    drop(file);
+    let published = written.and_then(|()| publish(&temporary, path));
+    if let Ok(true) = published {
+        StdDisk.sync_dir(dir)?;
+    } else {
+        let _ = fs::remove_file(&temporary);
+    }
+    published
 }
 
 /// Names the cause if a conditional write has failed as it does without hard links.
@@ -124,6 +185,20 @@ impl Directory {
         })
     }
 
+    fn upload(&self, name: &str, contents: Bytes, publish: Publish) -> StoreFuture<'static, bool> {
+        let (name, limit) = (object_store::path::Path::from(name), time_limit(contents.len()));
+        let written = self.blocking(move |root| {
+            let path = root.join(name.as_ref());
+            write(&path, &contents, publish).map_err(|error| {
+                io::Error::other(format!("cannot write {}: {error}", path.display()))
+            })
+        });
+        Box::pin(async move {
+            let written = tokio::time::timeout(limit, written).await;
+            written.unwrap_or_else(|_| Err(StoreError(STALLED.to_owned())))
+        })
+    }
+
     fn blocking<T: Send + 'static>(
         &self,
         job: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
@@ -148,11 +223,11 @@ impl Store for Directory {
     }
 
     fn put<'a>(&'a self, name: &'a str, contents: Bytes) -> StoreFuture<'a, ()> {
-        self.mounted(self.objects.put(name, contents))
+        self.mounted(Box::pin(self.upload(name, contents, replace).map_ok(drop)))
     }
 
     fn create<'a>(&'a self, name: &'a str, contents: Bytes) -> StoreFuture<'a, bool> {
-        self.mounted(Box::pin(self.objects.create(name, contents).map_err(explain_link)))
+        self.mounted(Box::pin(self.upload(name, contents, link).map_err(explain_link)))
     }
 
     fn delete(&self, names: Vec<String>) -> StoreFuture<'_, ()> {

@@ -73,11 +73,19 @@ pub(crate) fn is_permanent(reason: &str) -> bool {
         || reason.split_once(':').is_some_and(|(code, _)| codes.contains(&code))
 }
 
-/// Limits a step that uploads this many bytes. The progress of an upload cannot be observed.
+/// The reason of a failure after [`time_limit`].
+pub(super) const STALLED: &str = "the transfer has stalled";
+
+/// Returns how long a step may take that uploads this many bytes. The progress of an upload cannot
+/// be observed.
+pub(super) fn time_limit(bytes: usize) -> Duration {
+    STALL + transfer_time(bytes as u64)
+}
+
+/// Limits a step that uploads this many bytes.
 async fn step<T>(bytes: usize, step: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    let stalled = || Error::Generic { store: "backup", source: "the transfer has stalled".into() };
-    let limit = STALL + transfer_time(bytes as u64);
-    tokio::time::timeout(limit, step).await.unwrap_or_else(|_| Err(stalled()))
+    let stalled = || Error::Generic { store: "backup", source: STALLED.into() };
+    tokio::time::timeout(time_limit(bytes), step).await.unwrap_or_else(|_| Err(stalled()))
 }
 
 impl Objects {

@@ -1,5 +1,7 @@
 //! Encrypted backups, and erased entities.
 
+use std::os::unix::fs::PermissionsExt;
+
 use duractor::{
     encryption::{Keyring, MasterKey},
     site::internal::SiteStream,
@@ -85,6 +87,28 @@ async fn no_restore_brings_back_an_erased_entity() {
         assert_erased::<KEPT>(&node, "plain").await;
         node.shutdown().await;
     }
+}
+
+#[tokio::test]
+async fn only_the_owner_can_access_a_directory_of_backups() {
+    let site = Site::new();
+    let url = format!("file://{}", site.path("share/orders").display());
+    let location = duractor_backup::Location::open(&url, None, Env::production()).unwrap();
+    let node = site.node("source").await;
+    let backup = duractor_backup::Backup::start(&node, location, &site.settings);
+    note::<KEPT>(&node, "a", "text").await;
+    backup.flush().await.unwrap();
+    node.shutdown().await;
+    let (mut paths, mut files) = (vec![site.path("share")], 0);
+    while let Some(path) = paths.pop() {
+        let Ok(metadata) = fs::metadata(&path) else { continue };
+        assert_eq!(metadata.permissions().mode() & 0o077, 0, "{}", path.display());
+        match fs::read_dir(&path) {
+            Ok(entries) => paths.extend(entries.map(|it| it.unwrap().path())),
+            Err(_) => files += 1,
+        }
+    }
+    assert!(files > 0);
 }
 
 /// `object_store` hides the files of unfinished uploads, so no sweep removed their keys.
