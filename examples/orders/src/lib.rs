@@ -12,16 +12,12 @@
 //! [`depot`]. It ends with a notice in the [`outbox`], which a cluster singleton sends to an
 //! external service. [`invoices`] is a file protected by a lock, [`leader`] contains the work that
 //! only the leader does, and [`shop`] exposes all of these over HTTP.
-//!
-//! [`operator`] contains the commands for operating a cluster, and [`control`] the routes that they
-//! call.
 
 pub mod account;
 #[cfg(any(feature = "kafka", feature = "nats"))]
 mod brokers;
 pub mod certs;
 pub mod checkout;
-pub mod control;
 pub mod demo;
 pub mod depot;
 pub mod domain;
@@ -33,7 +29,6 @@ pub mod invoices;
 pub mod leader;
 pub mod listing;
 mod metadata;
-pub mod operator;
 #[cfg(feature = "otlp")]
 pub mod otlp;
 pub mod outbox;

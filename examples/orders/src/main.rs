@@ -1,16 +1,13 @@
 //! The `orders` binary.
 //!
-//! `orders serve` runs the service. `orders nodes` and the commands after it are for operating a
-//! cluster. `orders demo` kills the service under load and checks every order.
+//! `orders serve` runs the service. `orders demo` kills the service under load and checks every
+//! order. To operate a cluster, use the `duractor` command.
 
 use std::{error::Error, io::Write, net::SocketAddr, path::PathBuf, process::ExitCode};
 
 use clap::{Parser, error::ErrorKind};
 use duractor::config::Loader;
-use orders::{
-    Listening, Mode, Outside, certs, demo,
-    operator::{self, Asked, Change, Lead, OperatorError},
-};
+use orders::{Listening, Mode, Outside, certs, demo};
 use tracing_subscriber::prelude::*;
 
 /// A busy node spends about 15% of its CPU time in the default allocator.
@@ -47,57 +44,6 @@ enum Cli {
     },
     /// Generates certificates and configurations for a cluster on this machine.
     Certs(certs::Options),
-    /// Shows the nodes of a cluster: the shards that each leads, which nodes are drained, and which
-    /// shards are moving.
-    Nodes {
-        /// HTTP URL of any node of the cluster.
-        #[arg(long, value_name = "URL", value_parser = operator::url)]
-        at: String,
-    },
-    /// Moves all leaderships off a node until it is resumed, even across restarts. Returns when the
-    /// node is safe to stop.
-    Drain(Change),
-    /// Moves all of a node's replicas to other nodes, and returns when they are copied. Then stop
-    /// and remove the node, or resume it to move everything back.
-    Decommission(Change),
-    /// Returns a drained or decommissioned node to service.
-    Resume(Change),
-    /// Permanently removes a node that is down from the cluster. Its disk must never be used again.
-    /// Rejected if any shard would be left without a quorum.
-    Remove(Change),
-    /// Shows which shards would be moved between nodes now, and why. Moves nothing.
-    Plan {
-        /// Show what would be moved if this node were decommissioned.
-        #[arg(long, value_name = "N")]
-        without: Option<u32>,
-        /// HTTP URL of any node of the cluster.
-        #[arg(long, value_name = "URL", value_parser = operator::url)]
-        at: String,
-    },
-    /// Pauses rebalancing until `unpause`, even across restarts. Moves in progress are finished.
-    /// Nodes can still be drained and decommissioned, but nodes that are down are not replaced.
-    Pause(Asked),
-    /// Like `pause`, but also drops replicas that are being copied.
-    Cancel(Asked),
-    /// Resumes rebalancing after `pause` or `cancel`.
-    Unpause(Asked),
-    /// Makes a node the preferred leader of a shard of which it has a replica. The node does not
-    /// lead while it is drained, unhealthy or lagging, and gets the shard only when rebalancing is
-    /// not held back.
-    Move(Lead),
-    /// Makes a stopped node the only member of a new cluster, after most nodes have permanently
-    /// lost their disks. Data that is not on its own disk IS LOST, even if another node has it.
-    /// Nodes that were only cut off must not run meanwhile, and must never run with their old disks
-    /// again. Copy the data directory first.
-    Force {
-        /// TOML configuration file of the surviving node.
-        #[arg(long, value_name = "FILE")]
-        config: PathBuf,
-        /// The cluster name and node number, such as orders/2, to confirm the operation on this
-        /// node.
-        #[arg(long, value_name = "CLUSTER/NODE")]
-        confirm: String,
-    },
     /// Runs the service, sends it orders while killing it with SIGKILL, and checks every order.
     Demo(demo::Options),
 }
@@ -120,8 +66,7 @@ async fn main() -> ExitCode {
         Ok(code) => code,
         Err(error) => {
             eprintln!("error: {error}");
-            let operators = error.downcast_ref::<OperatorError>();
-            operators.map_or(ExitCode::FAILURE, OperatorError::exit_code)
+            ExitCode::FAILURE
         }
     }
 }
@@ -160,29 +105,6 @@ async fn run(cli: Cli) -> Result<ExitCode, Box<dyn Error>> {
             orders::serve_configured(config, mode, listen, &outside, ready).await?;
         }
         Cli::Certs(options) => certs::run(&options)?,
-        Cli::Drain(change) => {
-            operator::drain(&change).await?;
-            println!("node {} leads no shards and is safe to stop", change.node);
-        }
-        Cli::Decommission(change) => {
-            operator::decommission(&change).await?;
-            println!("node {} has no replicas left: stop it, then remove it", change.node);
-        }
-        Cli::Resume(change) => {
-            operator::resume(&change).await?;
-            println!("node {} is back in service and will regain its leaderships", change.node);
-        }
-        Cli::Remove(change) => {
-            operator::remove(&change).await?;
-            println!("node {} was removed from the cluster", change.node);
-        }
-        Cli::Nodes { at } => print!("{}", operator::nodes(&at).await?),
-        Cli::Plan { without, at } => print!("{}", operator::plan(&at, without).await?),
-        Cli::Pause(asked) => print!("{}", operator::pause(&asked).await?),
-        Cli::Cancel(asked) => print!("{}", operator::cancel(&asked).await?),
-        Cli::Unpause(asked) => print!("{}", operator::unpause(&asked).await?),
-        Cli::Move(lead) => print!("{}", operator::lead(&lead).await?),
-        Cli::Force { config, confirm } => print!("{}", operator::force(&config, &confirm).await?),
         Cli::Demo(options) => return demo::run(&options).await,
     }
     Ok(ExitCode::SUCCESS)

@@ -41,7 +41,6 @@ use crate::{
     account::Accounts,
     checkout::Checkouts,
     connections::{self, Bounds},
-    control,
     depot::Depots,
     domain::Orders,
     error::ApiError,
@@ -84,8 +83,7 @@ pub struct Outside {
     /// every node, including this one, and set it on all nodes.
     #[arg(long = "peer", value_name = "N=ADDR", value_parser = peer)]
     peers: Vec<(u32, SocketAddr)>,
-    /// Do not serve the routes under /cluster, which need no credentials. Use this in production,
-    /// and operate the cluster through --admin.
+    /// Do not serve GET /cluster, which shows the members and shards without credentials.
     #[arg(long)]
     no_cluster_routes: bool,
     /// After a shutdown signal, keep serving for this long while /readyz fails, so that a load
@@ -235,9 +233,6 @@ pub async fn serve_configured(
     let stop = shutdown_signal()?.boxed().shared();
     let admin = Admin::new(config.clone())?;
     admin.set_ready(false);
-    if mode != Mode::Standalone && !outside.no_cluster_routes {
-        control::warn(&admin);
-    }
     let admin_address = admin.listen().await?;
     let data = &config.node.data_dir;
     if mode == Mode::Standalone && data.is_relative() && !data.exists() {
@@ -335,8 +330,7 @@ async fn run(
             }
         }
         if !outside.no_cluster_routes {
-            let routes = control::routes().route("/cluster", get(status));
-            more = admin.audit("anonymous", routes.with_state(cluster.clone()));
+            more = more.route("/cluster", get(status).with_state(cluster.clone()));
         }
         reject_period = REJECT_PERIOD;
     }

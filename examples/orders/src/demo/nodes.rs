@@ -6,8 +6,8 @@ use std::{
     time::Duration,
 };
 
-use axum::http::{Method, StatusCode};
-use duractor::link::dev::free_addresses;
+use axum::http::{Method, Request, StatusCode, header};
+use duractor::{Env, link::dev::free_addresses};
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -19,10 +19,7 @@ use super::{
     reporting,
     server::Server,
 };
-use crate::{
-    certs,
-    operator::{Asked, Change},
-};
+use crate::{certs, web};
 
 /// The versions that the nodes report before and after the restart.
 pub(super) const OLD: &str = "1.0.0";
@@ -33,11 +30,16 @@ pub(super) const JOURNAL_SCHEMA: &str = "orders_demo_journal";
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The pause before a drain is requested again. Each request adds to the audit log.
+const DRAIN_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The server processes.
 pub(super) struct Nodes {
     configs: Vec<PathBuf>,
     pub(super) addresses: Vec<SocketAddr>,
+    /// The addresses of the admin API, which only `--drain` needs, and its token.
+    admin: Vec<SocketAddr>,
+    token: String,
     /// `None` while a server is down.
     servers: Vec<Option<Server>>,
     /// Additional command-line arguments for every server.
@@ -62,18 +64,22 @@ impl Nodes {
         let journal = options.journal_url.iter().flat_map(|url| {
             [("DURACTOR_JOURNAL_URL", &*url.text), ("DURACTOR_JOURNAL_SCHEMA", JOURNAL_SCHEMA)]
         });
-        let ports = free_addresses(2 * usize::from(count)).map_err(|error| error.to_string())?;
-        let (links, addresses) = ports.split_at(usize::from(count));
+        let each = if options.drain { 3 } else { 2 };
+        let ports = free_addresses(each * usize::from(count)).map_err(|error| error.to_string())?;
+        let (links, ports) = ports.split_at(usize::from(count));
+        let (addresses, admin) = ports.split_at(usize::from(count));
+        let entropy = Env::production().entropy;
+        let token = format!("{:016x}{:016x}", entropy.next_u64(), entropy.next_u64());
         let cluster = "demo".to_owned();
         let options = certs::Options { dir: dir.to_owned(), cluster, nodes: count, first_port: 0 };
         let configs = certs::write(&options, links).map_err(|error| error.to_string())?;
         let peers =
             (1..).zip(addresses).map(|(number, address)| format!("--peer={number}={address}"));
         let outside = outside.iter().cloned().chain(peers).chain(reporting).collect();
-        let addresses = addresses.to_vec();
+        let (addresses, admin, servers) = (addresses.to_vec(), admin.to_vec(), Vec::new());
         let variables = variables.iter().copied().chain(journal);
         let variables = variables.map(|(name, value)| (name, value.to_owned())).collect();
-        let mut nodes = Self { configs, addresses, servers: Vec::new(), outside, variables, old };
+        let mut nodes = Self { configs, addresses, admin, token, servers, outside, variables, old };
         for number in 1..=count {
             let server = nodes.spawn(number, OLD, number == 1).await?;
             nodes.servers.push(Some(server));
@@ -94,6 +100,10 @@ impl Nodes {
         // The demo reads every order from every node's own log.
         let replication = self.configs.len().to_string();
         variables.push(("DURACTOR_CLUSTER_REPLICATION", &replication));
+        if let Some(admin) = self.admin.get(place) {
+            arguments.push(format!("--admin={admin}"));
+            variables.push(("DURACTOR_ADMIN_TOKEN", &self.token));
+        }
         variables.extend(self.variables.iter().map(|(name, value)| (*name, value.as_str())));
         Server::start(program, &arguments, &variables).await
     }
@@ -152,11 +162,41 @@ impl Nodes {
         self.configs.len() as u16
     }
 
-    /// Returns the arguments of an operator command about a node, addressed to that node.
-    pub(super) fn change(&self, number: u16) -> Change {
-        let at = format!("http://{}", self.addresses[usize::from(number) - 1]);
-        let asked = Asked { reason: "a new version".to_owned(), at };
-        Change { node: number.into(), asked }
+    /// Moves all leaderships off a node, and waits until it is safe to stop.
+    pub(super) async fn drain(&self, number: u16) -> Result<(), String> {
+        let deadline = Instant::now() + CONVERGE_TIMEOUT;
+        loop {
+            let progress = self.operate(number, "drain").await?;
+            if progress["safe_to_stop"] == true {
+                return Ok(());
+            }
+            if Instant::now() > deadline {
+                return Err(format!("node {number} is not safe to stop: {}", progress["why"]));
+            }
+            sleep(DRAIN_INTERVAL).await;
+        }
+    }
+
+    /// Returns a drained node to service.
+    pub(super) async fn resume(&self, number: u16) -> Result<(), String> {
+        self.operate(number, "resume").await.map(drop)
+    }
+
+    /// Requests an operation on a node from that node's admin API.
+    async fn operate(&self, number: u16, operation: &str) -> Result<Value, String> {
+        let admin = self.admin[usize::from(number) - 1];
+        let url = format!("http://{admin}/api/v1/cluster/nodes/{number}/{operation}");
+        let request = Request::post(&url)
+            .header(header::AUTHORIZATION, format!("Bearer {}", self.token))
+            .header(header::CONTENT_TYPE, "application/json")
+            .body(json!({ "reason": "a new version" }).to_string().into())
+            .map_err(|error| error.to_string())?;
+        let response = web::exchange_within(CONVERGE_TIMEOUT, &web::pool(), request).await;
+        let (status, body) = response.map_err(|error| format!("{url}: {error}"))?;
+        if !status.is_success() {
+            return Err(format!("{url}: {status}: {}", String::from_utf8_lossy(&body)));
+        }
+        serde_json::from_slice(&body).map_err(|error| format!("{url}: {error}"))
     }
 
     /// Stops a node gracefully.

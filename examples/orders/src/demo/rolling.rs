@@ -18,7 +18,6 @@ use super::{
     load::Work,
     nodes::{NEW, Nodes, OLD},
 };
-use crate::operator::{self, Change};
 
 /// How long clients run before the first restart, between restarts, and after the last.
 const BETWEEN: Duration = Duration::from_millis(1000);
@@ -31,9 +30,8 @@ pub(super) async fn restart_all(
     let count = nodes.count();
     sleep(BETWEEN).await;
     for number in 1..=count {
-        let change = drained.then(|| nodes.change(number));
-        if let Some(change) = &change {
-            drain(change).await?;
+        if drained {
+            drain(nodes, number).await?;
         }
         let begun = Instant::now();
         nodes.terminate(number).await?;
@@ -49,8 +47,8 @@ pub(super) async fn restart_all(
             (begun.elapsed() - stopped).as_millis(),
             versions.join(", ")
         );
-        if let Some(change) = &change {
-            operator::resume(change).await.map_err(|error| error.to_string())?;
+        if drained {
+            nodes.resume(number).await?;
         }
         sleep(BETWEEN).await;
     }
@@ -59,11 +57,11 @@ pub(super) async fn restart_all(
 }
 
 /// Moves all leaderships off a node while it keeps running.
-async fn drain(change: &Change) -> Result<(), String> {
+async fn drain(nodes: &Nodes, number: u16) -> Result<(), String> {
     let begun = Instant::now();
-    operator::drain(change).await.map_err(|error| error.to_string())?;
+    nodes.drain(number).await?;
     let took = begun.elapsed().as_millis();
-    println!("  node {} is drained after {took} ms and leads no shards", change.node);
+    println!("  node {number} is drained after {took} ms and leads no shards");
     Ok(())
 }
 

@@ -13,11 +13,11 @@ use tokio::{
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for a server to stop, which includes finishing requests and handing off its shards.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
-/// Default log filter of the servers, overridden by `RUST_LOG`. It hides reports of killed nodes,
-/// failed calls and open routes, which are expected here, but keeps [`INCOMPLETE_HANDOFF`].
+/// Default log filter of the servers, overridden by `RUST_LOG`. It hides reports of killed nodes
+/// and failed calls, which are expected here, but keeps [`INCOMPLETE_HANDOFF`].
 const LOG: &str = "warn,duractor::cluster=error,duractor::cluster::controller::execute=warn,\
                    duractor::net::link::dialer=error,\
-                   duractor::services::activity=error,orders::control=error,\
+                   duractor::services::activity=error,\
                    openraft=off,ractor_cluster=off";
 /// The message that a node logs if it stops while still leading shards that other nodes could have
 /// taken.

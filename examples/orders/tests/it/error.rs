@@ -1,12 +1,7 @@
 //! Tests of how framework errors map to HTTP responses.
 
 use axum::{http::header::RETRY_AFTER, response::IntoResponse};
-use duractor::{
-    AskError, EntityId,
-    cluster::{ClusterError, NodeId, RejectReason},
-    codec::CodecError,
-    storage::{JournalError, ShardId},
-};
+use duractor::{AskError, EntityId, codec::CodecError, storage::JournalError};
 use http_body_util::BodyExt;
 use orders::error::ApiError;
 
@@ -54,25 +49,4 @@ async fn undecodable_reply_is_not_retryable() {
     let (message, retry) = check(reused, 409, "answer-unreadable").await;
     assert_eq!(retry, None);
     assert!(message.contains("do not retry it"), "{message}");
-}
-
-#[tokio::test]
-async fn cluster_errors_say_whether_the_cluster_may_have_changed() {
-    let (node, shards) = (NodeId(2), vec![ShardId(0)]);
-    let last = "it leads shard 3".to_owned();
-    let late = ClusterError::TimedOut { what: "draining a node", after_ms: 60_000, last };
-    let quorum = RejectReason::WouldBreakQuorum { node, shards: shards.clone() };
-    let expected: [(ClusterError, u16, &str); 7] = [
-        (RejectReason::UnknownNode { node }.into(), 404, "no-such-node"),
-        (RejectReason::UnknownShard { shard: ShardId(99) }.into(), 404, "no-such-shard"),
-        (RejectReason::NoVote { node, shard: ShardId(0) }.into(), 409, "no-vote"),
-        (quorum.into(), 409, "would-break-quorum"),
-        (RejectReason::NobodyTakesOver { node, shards }.into(), 409, "nobody-takes-over"),
-        (RejectReason::NotNow { reason: "why".into() }.into(), 503, "unavailable"),
-        (late, 503, "outcome-unknown"),
-    ];
-    for (error, status, code) in expected {
-        let text = error.to_string();
-        assert_eq!(check(error, status, code).await.0, text);
-    }
 }

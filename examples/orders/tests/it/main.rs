@@ -6,6 +6,7 @@
 mod audit;
 mod check;
 mod checkout;
+mod cluster_routes;
 mod common;
 mod demo;
 mod domain;
@@ -16,7 +17,6 @@ mod invoices;
 mod listing;
 mod metadata;
 mod migration_guide;
-mod operator;
 #[cfg(feature = "otlp")]
 mod otlp;
 mod payment;

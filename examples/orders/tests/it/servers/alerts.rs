@@ -89,7 +89,7 @@ fn start(
     database: Option<&PostgresServer>,
     more: &[(&str, &str)],
 ) -> Cluster {
-    let mut cluster = Cluster::prepare(ports, &[], &["--no-cluster-routes"]);
+    let mut cluster = Cluster::prepare(ports, &[], &[]);
     let (dir, count) = (cluster.dir.path(), cluster.commands.len());
     if count == 1 && database.is_none() {
         let (service, admin) = (cluster.service[0].to_string(), cluster.admin[0].to_string());
