@@ -1,7 +1,8 @@
 //! A backend that stores a Duractor cluster's events and snapshots in PostgreSQL.
 //!
-//! Register [`Postgres`] and set `journal.url`. The nodes then need no persistent disks, and find
-//! each other through the database. Without that key, the same program uses the embedded journal.
+//! Register [`Postgres`] and set `journal.url` and `cluster.name`. The nodes then need no
+//! persistent disks, and find each other through the database. Without `journal.url`, the same
+//! program uses the embedded journal.
 //!
 //! ```no_run
 //! use duractor::{Node, config::Loader};

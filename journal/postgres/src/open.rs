@@ -24,8 +24,8 @@ pub(crate) async fn open(
     mut settings: BackendSettings,
     env: Env,
 ) -> Result<SharedStorage, JournalError> {
-    let new = new_cluster(&settings, &env);
-    let cluster = identify(&*database, &settings, Some(new)).await;
+    let new = (!has_default_name(&settings)).then(|| new_cluster(&settings, &env));
+    let cluster = identify(&*database, &settings, new).await;
     let cluster = cluster.map_err(|failure| rejected(&settings, failure))?;
     if let Some(RestoreRow { source, .. }) = cluster.restore {
         let reason = format!(
@@ -34,11 +34,11 @@ pub(crate) async fn open(
         );
         return Err(rejected(&settings, Failure::Invalid(reason)));
     }
-    if cluster.name == Config::default().cluster.name {
+    if has_default_name(&settings) {
         tracing::warn!(
             schema = settings.schema,
             "cluster.name is the default, so an unrelated deployment with this database and \
-             schema would join this cluster and share its data; give each new cluster its own name"
+             schema would join this cluster and share its data; let no other service use them"
         );
     }
     settings.shards = cluster.shards;
@@ -83,6 +83,11 @@ pub(crate) fn rejected(settings: &BackendSettings, failure: Failure) -> JournalE
     }
 }
 
+/// Returns whether unrelated deployments would have this node's cluster name too.
+fn has_default_name(settings: &BackendSettings) -> bool {
+    settings.cluster == Config::default().cluster.name
+}
+
 /// Returns the cluster to create in an empty schema.
 pub(crate) fn new_cluster(settings: &BackendSettings, env: &Env) -> Cluster {
     let name = settings.cluster.clone();
@@ -98,7 +103,14 @@ pub(crate) async fn identify(
 ) -> Result<Cluster, Failure> {
     let wanted = &settings.cluster;
     let Some(cluster) = database.prepare(new).await? else {
-        return Err(Failure::Invalid("its cluster has just been dropped".into()));
+        let reason = if has_default_name(settings) {
+            "it has no cluster, and a new one needs its own cluster.name, so that no unrelated \
+             deployment can join it; set that name or, if you expected data, correct journal.url \
+             and journal.schema"
+        } else {
+            "its cluster has just been dropped"
+        };
+        return Err(Failure::Invalid(reason.into()));
     };
     if cluster.name != *wanted {
         return Err(Failure::Invalid(format!(

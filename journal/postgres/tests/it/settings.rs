@@ -19,18 +19,21 @@ use futures_util::future::BoxFuture;
 
 use crate::common::store::Store;
 
-on_both!(default_name_is_refused_only_in_a_conflict);
+on_both!(new_cluster_needs_a_name_of_its_own);
 
-async fn default_name_is_refused_only_in_a_conflict(store: &Store) {
-    let unnamed = || store.loader().set("cluster.name", Config::default().cluster.name);
-    let unnamed = || unnamed().set("journal.lease_ms", "3000");
-    let first = store.try_join(unnamed(), 1, None).await.unwrap();
-    let second = store.try_join(unnamed(), 2, None).await.unwrap();
+async fn new_cluster_needs_a_name_of_its_own(store: &Store) {
+    let named = || store.loader().set("journal.lease_ms", "3000");
+    let unnamed = || named().set("cluster.name", Config::default().cluster.name);
+    let error = store.try_join(unnamed(), 1, None).await.err().unwrap();
+    assert!(error.to_string().contains("needs its own cluster.name"), "{error}");
+
+    let first = store.try_join(named(), 1, None).await.unwrap();
+    let second = store.try_join(named(), 2, None).await.unwrap();
     assert_eq!(first.cluster_id, second.cluster_id);
 
-    let error = store.try_join(store.loader(), 3, None).await.err().unwrap();
-    assert!(error.to_string().contains("belongs to cluster \"duractor\""), "{error}");
-    let error = store.try_join(unnamed(), 1, None).await.err().unwrap();
+    let error = store.try_join(unnamed(), 3, None).await.err().unwrap();
+    assert!(error.to_string().contains("belongs to cluster \"shop\""), "{error}");
+    let error = store.try_join(named(), 1, None).await.err().unwrap();
     assert!(matches!(error, JournalError::Locked { .. }), "{error}");
 }
 

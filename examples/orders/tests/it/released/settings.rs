@@ -84,11 +84,7 @@ impl Documented {
             let probe = async || request(Method::GET, &url, &Value::Null).await.map(|it| it.0);
             until(self.source, async || probe().await == Some(StatusCode::OK)).await;
         }
-        let may_be_shared =
-            self.needs_database() && config.origin("cluster.name") == Some("default");
-        for log in join_all(nodes.into_iter().map(Running::kill)).await {
-            assert_eq!(log.contains("cluster.name is the default"), may_be_shared, "{log}");
-        }
+        join_all(nodes.into_iter().map(Running::kill)).await;
     }
 
     /// Returns the variables that move a node to this machine.

@@ -54,6 +54,7 @@ async fn data_directory_refuses_an_empty_database() {
     node.current_dir(root.path()).envs([
         ("DURACTOR_JOURNAL_URL", database.url()),
         ("DURACTOR_NET_LISTEN", free_addresses(1).unwrap()[0].to_string()),
+        ("DURACTOR_CLUSTER_NAME", "orders".into()),
         ("DURACTOR_NET_INSECURE", "true".into()),
     ]);
     let output = timeout(PATIENCE, node.output()).await.expect("the node started").unwrap();
