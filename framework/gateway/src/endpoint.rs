@@ -10,7 +10,8 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use duractor::{
-    Command, EventSourced, Handle, RequestId, codec::JsonForm, entities::Metadata, tenant::Tenant,
+    AskError, Command, CommitStatus, EventSourced, Handle, RequestId, codec::JsonForm,
+    entities::Metadata, tenant::Tenant,
 };
 use futures_util::future::{BoxFuture, Shared};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -20,7 +21,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::{
     access::Operation,
     backend::{Backend, Entity},
-    idempotency::{Identify, identity},
+    idempotency::{Identify, identity, infer_caller},
     integers,
     limits::Limits,
     problem::{Code, Problem},
@@ -48,7 +49,8 @@ pub(crate) struct Context {
     pub(crate) limits: Limits,
     pub(crate) watches: Arc<Semaphore>,
     pub(crate) shutdown: Shared<BoxFuture<'static, ()>>,
-    pub(crate) identify: Box<Identify>,
+    /// The application's way to identify a caller, if it has one.
+    pub(crate) identify: Option<Box<Identify>>,
     pub(crate) has_safe_integers: bool,
 }
 
@@ -96,18 +98,21 @@ impl Call {
             return Err(Problem::new(Code::BadRequest, detail));
         }
         let (id, timeout) = (self.request_id.clone(), self.context.limits.timeout);
-        let reply = entity.ask(command, id, self.command_metadata(C::NAME), timeout).await;
-        reply.map_err(|error| Problem::of_command(error, has_key))
-    }
-
-    /// Returns the hook's metadata, with what binds an `Idempotency-Key` to this request.
-    fn command_metadata(&self, command: &str) -> Metadata {
-        let metadata = self.metadata.clone();
-        if self.request_id.is_none() {
-            return metadata;
+        let (mut metadata, mut is_inferred) = (self.metadata.clone(), false);
+        if has_key {
+            let identify = self.context.identify.as_deref();
+            let caller = identify.unwrap_or(&infer_caller)(&self.caller, &metadata);
+            is_inferred = identify.is_none() && !caller.is_empty();
+            metadata = metadata.with_request_digest(&identity(C::NAME, &caller, &self.body));
         }
-        let caller = (self.context.identify)(&self.caller, &metadata);
-        metadata.with_request_digest(&identity(command, &caller, &self.body))
+        entity.ask(command, id, metadata, timeout).await.map_err(|error| {
+            match (&error, error.commit_status()) {
+                (AskError::RequestIdReused(_), CommitStatus::None) if is_inferred => {
+                    Problem::reused_or_retried()
+                }
+                _ => Problem::of_command(error, has_key),
+            }
+        })
     }
 
     /// Responds with a value of this form.

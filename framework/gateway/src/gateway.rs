@@ -69,7 +69,7 @@ pub struct Gateway {
     backend: Backend,
     hook: Box<Hook>,
     limits: Limits,
-    identify: Box<Identify>,
+    identify: Option<Box<Identify>>,
     has_tenants: bool,
     has_safe_integers: bool,
     info: Value,
@@ -94,7 +94,7 @@ impl Gateway {
             backend: backend.into(),
             hook: Box::new(move |access| authorize(access).boxed()),
             limits: Limits::default(),
-            identify: Box::new(|_, _| String::new()),
+            identify: None,
             has_tenants: false,
             has_safe_integers: false,
             info: json!({ "title": "Duractor gateway", "version": "1" }),
@@ -171,8 +171,10 @@ impl Gateway {
     /// Sets how a caller is identified, given its request and the metadata from the hook. Only the
     /// same caller can repeat a request with an `Idempotency-Key`; any other gets 422.
     ///
-    /// By default, only the command and its body are compared. The identity must not change between
-    /// retries, so do not use a token that can be refreshed.
+    /// By default, the identity is the hook's metadata without its trace context. If that is empty,
+    /// it is the `Authorization` header, or else the cookies. Set a function if the default can
+    /// change between retries, as a correlation id or a renewed token does, or if it is the same
+    /// for different callers.
     ///
     /// ```
     /// # fn example(gateway: duractor_gateway::Gateway) -> duractor_gateway::Gateway {
@@ -183,7 +185,7 @@ impl Gateway {
         self,
         identify: impl Fn(&Parts, &Metadata) -> String + Send + Sync + 'static,
     ) -> Self {
-        Self { identify: Box::new(identify), ..self }
+        Self { identify: Some(Box::new(identify)), ..self }
     }
 
     /// Sends the integers beyond ±(2^53 − 1), which JavaScript would round, as strings of digits.

@@ -4,7 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use axum::http::request::Parts;
+use axum::http::{
+    header::{AUTHORIZATION, COOKIE},
+    request::Parts,
+};
 use duractor::entities::Metadata;
 use serde_json::value::RawValue;
 
@@ -12,6 +15,21 @@ use serde_json::value::RawValue;
 const MAX_DEPTH: usize = 128;
 
 pub(crate) type Identify = dyn Fn(&Parts, &Metadata) -> String + Send + Sync;
+
+/// Identifies a caller by the hook's metadata without the trace context, which differs in each
+/// attempt, or else by its credentials. Returns an empty text if there are neither.
+pub(crate) fn infer_caller(request: &Parts, metadata: &Metadata) -> String {
+    let metadata = metadata.clone().with_trace(None);
+    if !metadata.is_empty() {
+        return metadata
+            .iter()
+            .map(|(key, value)| format!("{key} {} {value}", value.len()))
+            .collect();
+    }
+    let header = if request.headers.contains_key(AUTHORIZATION) { AUTHORIZATION } else { COOKIE };
+    let values = request.headers.get_all(header).iter();
+    values.map(|value| format!("\n{}", String::from_utf8_lossy(value.as_bytes()))).collect()
+}
 
 /// Returns bytes that are equal only for the same command, caller and JSON value.
 pub(crate) fn identity(command: &str, caller: &str, body: &[u8]) -> Vec<u8> {

@@ -99,6 +99,14 @@ impl Problem {
         Self::new(Code::Quarantined, detail)
     }
 
+    /// Creates the problem of a key whose first use may have been this very request, because the
+    /// caller's identity can change between attempts.
+    pub(crate) fn reused_or_retried() -> Self {
+        let detail = "the Idempotency-Key was used with another command, body or caller; if this \
+                      is a retry, an earlier attempt has been executed, so do not use a new key";
+        Self::new(Code::KeyReused, detail).maybe_executed()
+    }
+
     pub(crate) fn retryable(self) -> Self {
         Self { retry_after: Some(RETRY_AFTER), ..self }
     }

@@ -1,6 +1,6 @@
 //! Tests of an `Idempotency-Key` that is used again.
 
-use duractor::{RequestId, Seq, entities::Metadata, prelude::*};
+use duractor::{RequestId, Seq, TraceContext, entities::Metadata, prelude::*};
 use duractor_gateway::{Access, Denied, Gateway};
 use serde_json::json;
 
@@ -8,10 +8,13 @@ use crate::common::*;
 
 const KEY: (&str, &str) = ("idempotency-key", "one");
 const REUSED: (u16, &str) = (422, "idempotency-key-reused");
+const REUSED_OR_RETRIED: (u16, &str, bool, bool) = (422, "idempotency-key-reused", true, false);
 
 async fn authorize(access: Access) -> Result<Metadata, Denied> {
     let user = access.caller.headers.get("user").map(|it| it.to_str().unwrap());
-    Ok(user.into_iter().fold(Metadata::new(), |it, user| it.with("user", user).unwrap()))
+    let trace = access.caller.headers.get("traceparent").map(|it| it.to_str().unwrap());
+    let metadata = Metadata::new().with_trace(trace.and_then(TraceContext::parse));
+    Ok(user.into_iter().fold(metadata, |it, user| it.with("user", user).unwrap()))
 }
 
 fn gateway(node: &Node) -> Gateway {
@@ -58,13 +61,47 @@ async fn bodies_are_compared_as_json_values() {
 }
 
 #[tokio::test]
-async fn only_the_same_caller_gets_the_reply_if_callers_are_identified() {
+async fn callers_do_not_share_a_key_by_default() {
     let (node, _dir) = node(EntitySettings::default()).await;
     let api = Api::serve(gateway(&node)).await;
-    for (user, body, status) in [("ada", "5", 200), ("bob", "5", 200), ("bob", "6", 422)] {
-        assert_eq!(api.post("/counter/b/Add", &[KEY, ("user", user)], body).await.status, status);
+    for header in ["user", "authorization", "cookie"] {
+        let path = format!("/counter/{header}/Add");
+        let add = async |caller: &str| api.post(&path, &[KEY, (header, caller)], "5").await;
+        assert_eq!(add("ada").await.json, 5);
+        assert_eq!(add("bob").await.problem(), REUSED_OR_RETRIED, "{header}");
+        assert_eq!(add("ada").await.json, 5);
     }
+}
 
+#[tokio::test]
+async fn retry_with_another_token_and_trace_gets_the_reply_if_the_hook_names_the_user() {
+    let (node, _dir) = node(EntitySettings::default()).await;
+    let api = Api::serve(gateway(&node)).await;
+    for (token, span) in [("old", 1), ("new", 2)] {
+        let trace = TraceContext::new(1, span, true).unwrap().traceparent();
+        let headers = [KEY, ("user", "ada"), ("authorization", token), ("traceparent", &trace)];
+        assert_eq!(api.post("/counter/a/Add", &headers, "5").await.json, 5);
+    }
+}
+
+/// A retry is not executed if only one of two gateways identifies callers, as during an upgrade.
+#[tokio::test]
+async fn retry_through_a_gateway_with_other_identities_is_not_executed() {
+    let (node, _dir) = node(EntitySettings::default()).await;
+    let old = Api::serve(gateway(&node).caller(|_, _| String::new())).await;
+    let (new, headers) = (Api::serve(gateway(&node)).await, [KEY, ("user", "ada")]);
+    assert_eq!(old.post("/counter/a/Add", &headers, "5").await.json, 5);
+    assert_eq!(new.post("/counter/a/Add", &headers, "5").await.problem(), REUSED_OR_RETRIED);
+    assert_eq!(new.post("/counter/b/Add", &headers, "5").await.json, 5);
+    assert_eq!(old.post("/counter/b/Add", &headers, "5").await.rejection(), REUSED);
+    for key in ["a", "b"] {
+        assert_eq!(node.entity::<Counter>(key).unwrap().ask(Get).await.unwrap(), 5);
+    }
+}
+
+#[tokio::test]
+async fn only_the_same_caller_gets_the_reply_if_callers_are_identified() {
+    let (node, _dir) = node(EntitySettings::default()).await;
     let by_user = gateway(&node).caller(|_, metadata| metadata.get("user").unwrap().to_owned());
     let api = Api::serve(by_user).await;
     for (user, token, status) in [("ada", "old", 200), ("ada", "new", 200), ("bob", "old", 422)] {
@@ -120,4 +157,17 @@ async fn stored_request_id_is_stable() {
     let headers = [KEY];
     assert_eq!(api.post("/counter/a/Add", &headers, "5").await.json, 5);
     assert_eq!(api.post("/counter/a/Add", &headers, "6").await.rejection(), REUSED);
+}
+
+/// Entities store digests of these identities, so they must never change.
+#[tokio::test]
+async fn inferred_identities_are_stable() {
+    let (node, _dir) = node(EntitySettings::default()).await;
+    let api = Api::serve(gateway(&node)).await;
+    for (header, identity) in [("user", "user 3 ada"), ("cookie", "\nada"), ("other", "")] {
+        let explicit = Api::serve(gateway(&node).caller(move |_, _| identity.to_owned())).await;
+        let path = format!("/counter/{header}/Add");
+        assert_eq!(explicit.post(&path, &[KEY], "5").await.json, 5);
+        assert_eq!(api.post(&path, &[KEY, (header, "ada")], "5").await.json, 5);
+    }
 }
