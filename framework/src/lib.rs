@@ -311,7 +311,10 @@ pub mod __private {
         unknown,
         variants::MaybeDebug,
     };
-    pub use crate::entity::command_set::Chain;
+    pub use crate::entity::{
+        command_set::Chain,
+        read::{MaybeResult, reply_to_read},
+    };
     pub use crate::node::parts::{memory, memory_problem};
     pub use crate::runtime::backup_hooks::{
         BackupHooks, BackupReadings, sessions_entity as backup_sessions_entity,

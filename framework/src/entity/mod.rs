@@ -23,6 +23,7 @@ pub(crate) mod golden;
 pub(crate) mod metadata;
 pub(crate) mod multi_site;
 pub(crate) mod pending_work;
+pub(crate) mod read;
 pub(crate) mod rejection;
 pub(crate) mod settings;
 pub(crate) mod shapes;

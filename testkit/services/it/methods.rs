@@ -186,6 +186,42 @@ fn error_vetoes_a_transaction() {
     });
 }
 
+mod shelf {
+    use super::*;
+
+    type Checked<T> = Result<T, Refused>;
+
+    pub(super) struct Shelf;
+
+    #[entity(kind = "shelf")]
+    impl Shelf {
+        fn apply(_: &mut Items, _: &Changed) {}
+
+        #[command]
+        pub(super) fn require(pieces: u32) -> Checked<u32> {
+            if pieces == 0 { Ok(0) } else { Err(Refused::Missing) }
+        }
+    }
+}
+
+#[test]
+fn error_of_a_read_vetoes_a_transaction_through_an_alias() {
+    let sim = Sim::new(|node, _: &World| node.register(CART).register(shelf::Shelf));
+    passes(sim, 1, async |world: World| {
+        let node = world.node(1).unwrap();
+        let cart = node.entity::<Cart>("a").unwrap();
+        let shelf = node.entity::<shelf::Shelf>("a").unwrap();
+        for (pieces, is_vetoed) in [(1, true), (0, false)] {
+            let mut transaction = node.transaction();
+            let _ = transaction.ask(&cart, add("x", 1));
+            let _ = transaction.ask(&shelf, shelf::Require { pieces });
+            let result = transaction.run().await;
+            assert_eq!(matches!(result, Err(TransactionError::Vetoed(_))), is_vetoed);
+            assert_eq!(cart.total().await.unwrap(), u32::from(!is_vetoed));
+        }
+    });
+}
+
 #[test]
 fn names_and_versions_are_those_of_the_attributes() {
     assert_eq!(

@@ -66,7 +66,12 @@ impl Reply {
         let span = self.ty.span();
         match (self.rejects, self.has_effect) {
             (false, true) => call,
-            (false, false) => quote_spanned!(span=> ::duractor::Effect::reply(#call)),
+            // The type may be an alias of `Result`, which only the compiler can see.
+            (false, false) => quote_spanned! {span=>
+                ::duractor::__private::reply_to_read(#call, |__reply| {
+                    ::duractor::__private::MaybeResult(__reply).is_err()
+                })
+            },
             (true, true) => quote_spanned!(span=> ::duractor::Effect::from_result(#call)),
             (true, false) => quote_spanned! {span=>
                 ::duractor::Effect::from_result(#call.map(::duractor::Effect::reply))
