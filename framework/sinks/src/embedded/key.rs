@@ -1,15 +1,22 @@
 //! The encoding of keys. Encoded values compare like the values under a derived `Ord`, and none is
 //! a prefix of another value of the same type.
 
+use std::fmt::Display;
+
+use chrono::{DateTime, FixedOffset};
 use serde::{Serialize, Serializer, ser};
 
 use super::error::{ReadError, Result};
 
 /// Returns the encoding of a value.
 pub(super) fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>> {
-    let mut encoder = Encoder(Vec::new());
-    value.serialize(&mut encoder).map_err(|Invalid(reason)| ReadError::invalid(reason))?;
-    Ok(encoder.0)
+    Encoder { out: Vec::new(), orders_times: true }.finish(value)
+}
+
+/// Returns the encoding of a part's key, in which a time stays text. It is the address of stored
+/// rows and, unlike an index's key, cannot be checked against them, so it must never change.
+pub(super) fn encode_part<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>> {
+    Encoder { out: Vec::new(), orders_times: false }.finish(value)
 }
 
 /// Appends the bytes with which every string that starts with `bytes` begins.
@@ -51,26 +58,35 @@ pub(super) fn after(mut prefix: Vec<u8>) -> Vec<u8> {
 struct Invalid(String);
 
 impl ser::Error for Invalid {
-    fn custom<T: std::fmt::Display>(message: T) -> Self {
+    fn custom<T: Display>(message: T) -> Self {
         Self(message.to_string())
     }
 }
 
 type Done = Result<(), Invalid>;
 
-struct Encoder(Vec<u8>);
+struct Encoder {
+    out: Vec<u8>,
+    /// Whether a value that is displayed as a time with an offset is encoded as its instant.
+    orders_times: bool,
+}
 
 impl Encoder {
+    fn finish<T: Serialize + ?Sized>(mut self, value: &T) -> Result<Vec<u8>> {
+        value.serialize(&mut self).map_err(|Invalid(reason)| ReadError::invalid(reason))?;
+        Ok(self.out)
+    }
+
     fn put(&mut self, bytes: &[u8]) -> Done {
-        self.0.extend(bytes);
+        self.out.extend(bytes);
         Ok(())
     }
 
     fn variant(&mut self, index: u32) -> &mut Self {
         let short = u8::try_from(index).unwrap_or(u8::MAX);
-        self.0.push(short);
+        self.out.push(short);
         if short == u8::MAX {
-            self.0.extend(index.to_be_bytes());
+            self.out.extend(index.to_be_bytes());
         }
         self
     }
@@ -129,8 +145,21 @@ impl Serializer for &mut Encoder {
     }
 
     fn serialize_bytes(self, value: &[u8]) -> Done {
-        push(&mut self.0, value);
+        push(&mut self.out, value);
         Ok(())
+    }
+
+    /// The text of a time does not sort like the time: `00.5Z` precedes `00Z`, and offsets differ.
+    /// A `String` does not arrive here, so it keeps its own order.
+    fn collect_str<T: Display + ?Sized>(self, value: &T) -> Done {
+        let text = value.to_string();
+        match text.parse::<DateTime<FixedOffset>>() {
+            Ok(time) if self.orders_times => {
+                let instant = encode(&(time.timestamp(), time.timestamp_subsec_nanos()));
+                self.serialize_bytes(&instant.map_err(<Invalid as ser::Error>::custom)?)
+            }
+            _ => self.serialize_str(&text),
+        }
     }
 
     fn serialize_none(self) -> Done {

@@ -34,7 +34,7 @@ impl<T: Serialize + DeserializeOwned + Send + 'static> Row for T {}
 /// or timestamp. Write a single component of another type as `(T,)`.
 ///
 /// Components sort by their serialized form, which for a derived `Serialize` is the order of a
-/// derived `Ord`.
+/// derived `Ord`. A `chrono::DateTime` sorts by its instant.
 pub trait Key: Row {
     /// The components as a tuple.
     type Components;

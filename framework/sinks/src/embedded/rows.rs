@@ -68,7 +68,7 @@ impl<'a> Rows<'a> {
     ///
     /// Fails if the key contains a map.
     pub fn part(&mut self, key: &(impl Serialize + ?Sized)) -> Result<Rows<'_>, SinkError> {
-        let part = Some(key::encode(key)?);
+        let part = Some(key::encode_part(key)?);
         Ok(Rows { transaction: self.transaction, context: self.context, part })
     }
 

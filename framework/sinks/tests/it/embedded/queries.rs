@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, fmt::Debug, time::Duration};
 
+use chrono::{DateTime, FixedOffset, Utc};
 use duractor_sinks::embedded::{Found, Query, ReadError, Reader};
 
 use super::*;
@@ -214,5 +215,58 @@ async fn new_version_with_other_rows_takes_over_and_removes_the_old_file() {
     node.entity::<Tally>("a").unwrap().ask(Remove).await.unwrap();
     settle(&node, &id("a")).await;
     assert_eq!(model.get("tally", "a").await, Ok(Some(Entry(5))));
+    node.shutdown().await;
+}
+
+/// Returns the time that is this many milliseconds after the start of February 2027.
+fn time(ms: i64) -> DateTime<Utc> {
+    DateTime::from_timestamp_millis(1_801_440_000_000 + ms).unwrap()
+}
+
+/// Returns the same time with an offset that differs between neighboring times.
+fn local_time(ms: i64) -> DateTime<FixedOffset> {
+    time(ms).with_timezone(&FixedOffset::west_opt(3600 * (ms % 7) as i32).unwrap())
+}
+
+const BY_TIME: Index<Totals, (DateTime<Utc>,)> = Index::new("by-time", |it| (time(it.sum),));
+const BY_LOCAL_TIME: Index<Totals, (DateTime<FixedOffset>,)> =
+    Index::new("by-local-time", |it| (local_time(it.sum),));
+
+#[tokio::test]
+async fn times_sort_by_their_instant() {
+    let (dir, model) = (tempfile::tempdir().unwrap(), model());
+    let sink = model.sink(count).index(BY_TIME).index(BY_LOCAL_TIME);
+    let node = builder(dir.path(), sink).start().await.unwrap();
+    let all = [-1000, -500, 0, 500, 1000, 1001];
+    for ms in all {
+        add(&node, &ms.to_string(), ms).await;
+    }
+    let sum = |it: Found<Totals>| it.row.sum;
+    assert_results(&model, || BY_TIME.query().range(..time(0)), sum, &all[..2]).await;
+    let widest = || BY_TIME.query().range(DateTime::<Utc>::MIN_UTC..DateTime::<Utc>::MAX_UTC);
+    assert_results(&model, widest, sum, &all).await;
+    assert_results(&model, || BY_LOCAL_TIME.query(), sum, &all).await;
+    node.shutdown().await;
+}
+
+/// A time as earlier releases encoded it in a key.
+const BY_TEXT: Index<Totals, (String,)> =
+    Index::new(
+        "by-time",
+        |it| (time(it.sum).to_rfc3339_opts(chrono::SecondsFormat::AutoSi, true),),
+    );
+
+#[tokio::test]
+async fn index_that_has_times_as_text_is_rebuilt() {
+    let (dir, old, model) = (tempfile::tempdir().unwrap(), model(), model());
+    let node = builder(dir.path(), old.sink(count).index(BY_TEXT)).start().await.unwrap();
+    add(&node, "january", -500).await;
+    add(&node, "february", 500).await;
+    node.shutdown().await;
+    let node = builder(dir.path(), model.sink(count).index(BY_TIME)).start().await.unwrap();
+    for key in ["january", "february"] {
+        settle(&node, &id(key)).await;
+    }
+    assert_results(&model, || BY_TIME.query().range(..time(0)), |it| it.row.sum, &[-500]).await;
     node.shutdown().await;
 }
