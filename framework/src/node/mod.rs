@@ -267,9 +267,9 @@ impl Node {
     /// Resets a [schedule](NodeBuilder::scheduled) to count from now, by the clock of the node that
     /// runs it. Returns false if the schedule was not blocked.
     ///
-    /// Use this if an occurrence ran while a clock was far ahead. Because no occurrence runs twice,
-    /// the schedule is otherwise blocked until that time. Correct the clocks first. Occurrences
-    /// that ran ahead of their time will run again.
+    /// Use this if a clock was ahead for so long that the schedule cannot
+    /// [resume by itself](crate::Schedule#clock-and-schedule-changes). Correct the clocks first.
+    /// Occurrences that ran ahead of their time may run again.
     ///
     /// # Errors
     ///

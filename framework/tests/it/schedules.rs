@@ -269,29 +269,50 @@ async fn completed_occurrence_is_not_rerun_on_full_disk() {
     node.shutdown().await;
 }
 
-/// An occurrence that runs while the clock is far ahead settles all earlier ones, until a reset
-/// returns the schedule to the current time.
+/// After a forward step is corrected, the occurrences that it passed over run, and the one that ran
+/// early does not run again, even after a restart.
 #[tokio::test(start_paused = true)]
-async fn schedule_blocked_by_clock_jump_can_be_reset() {
+async fn schedule_resumes_after_a_corrected_clock_jump() {
+    for restarts in [false, true] {
+        let (test, world) = (Test::new(), World::new());
+        let mut node = test.start(world.builder(), 1, each_minute()).await;
+        test.until(15).await;
+        test.clock.ahead_ms.store(4 * MINUTE as i64, SeqCst);
+        test.until(45).await;
+        test.clock.ahead_ms.store(0, SeqCst);
+        test.until(135).await;
+        assert_eq!(test.seen.done(), [0, 4, 1, 2]);
+        if restarts {
+            node.kill().await;
+            node = test.start(world.builder(), 1, each_minute()).await;
+        }
+        test.until(315).await;
+        assert_eq!(test.seen.done(), [0, 4, 1, 2, 3, 5]);
+        finish(node).await;
+    }
+}
+
+/// A schedule that has never seen the right time waits for a reset.
+#[tokio::test(start_paused = true)]
+async fn schedule_that_began_with_a_wrong_clock_can_be_reset() {
     let (test, world) = (Test::new(), World::new());
+    test.clock.ahead_ms.store(60 * MINUTE as i64, SeqCst);
     let node = test.start(world.builder(), 1, each_minute()).await;
     test.until(15).await;
     assert!(!node.reset_schedule("each-minute").await.unwrap(), "no reset is needed yet");
-    test.clock.ahead_ms.store(60 * MINUTE as i64, SeqCst);
-    test.until(45).await;
     test.clock.ahead_ms.store(0, SeqCst);
     test.until(135).await;
-    assert_eq!(test.seen.done(), [0, 60], "the second and third occurrences are blocked");
+    assert_eq!(test.seen.done(), [60]);
     assert!(node.reset_schedule("each-minute").await.unwrap());
     test.until(195).await;
-    assert_eq!(test.seen.done(), [0, 60, 3]);
+    assert_eq!(test.seen.done(), [60, 3]);
     finish(node).await;
 }
 
 /// A failing occurrence started by a clock that is far ahead is abandoned if other occurrences
 /// precede it.
 #[tokio::test(start_paused = true)]
-async fn schedule_failing_during_clock_jump_can_be_reset() {
+async fn schedule_failing_during_clock_jump_resumes() {
     let (test, world) = (Test::new(), World::new());
     let node = test.start(world.builder(), 1, each_minute()).await;
     test.until(15).await;
@@ -299,10 +320,9 @@ async fn schedule_failing_during_clock_jump_can_be_reset() {
     test.clock.ahead_ms.store(60 * MINUTE as i64, SeqCst);
     test.until(45).await;
     test.clock.ahead_ms.store(0, SeqCst);
-    test.until(75).await;
+    test.until(65).await;
     test.seen.fails.store(false, SeqCst);
-    assert!(node.reset_schedule("each-minute").await.unwrap());
     test.until(135).await;
-    assert_eq!(test.seen.done(), [0, 2]);
+    assert_eq!(test.seen.done(), [0, 1, 2]);
     finish(node).await;
 }

@@ -36,13 +36,15 @@ use crate::runtime::error::NodeError;
 /// # Clock and schedule changes
 ///
 /// A schedule checks its node's wall clock at least every 5 s. Occurrences that a forward step
-/// passes count as missed. After a backward step, no occurrence runs twice, so the schedule waits
-/// until the clock passes its last one again. If that is more than 10 s away, the node logs `the
-/// schedule is blocked because a clock was ahead`.
+/// passes count as missed. If the step is corrected, the schedule resumes with them, and omits those
+/// that ran ahead of their time. It remembers only its last 50 or so occurrences across a restart or
+/// a shard's move, so an older one runs again, with the same id, when its time comes.
 ///
-/// To unblock it, correct the clock and call `Node::reset_schedule`. Occurrences that ran ahead of
-/// their time will then run again. For work that must keep its interval whatever the clock shows,
-/// use a repeating reminder.
+/// After a backward step, the schedule waits until the clock passes its last occurrence again. If
+/// that is more than 10 s away, the node logs `the schedule is blocked because a clock was ahead`.
+/// That also happens if the clock was ahead for all occurrences that the schedule remembers. To
+/// unblock it, correct the clock and call `Node::reset_schedule`. For work that must keep its
+/// interval whatever the clock shows, use a repeating reminder.
 ///
 /// A new or changed schedule counts from the time at which a node first runs it, but never repeats
 /// a completed occurrence. While nodes have different expressions, every move of the shard between

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `calendar` | [`Schedule`], and the calculation of the next action |
 //! | `pattern` | the instants that a cron expression matches in a time zone |
-//! | `progress` | the last and next occurrences, for operators |
+//! | `progress` | the recent and next occurrences |
 //! | `record` | the record entity |
 //! | `runner` | [`Occurrence`], and the singleton that runs occurrences |
 //! | `zone` | time zones |

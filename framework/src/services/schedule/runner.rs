@@ -1,6 +1,6 @@
 //! The singleton that runs a schedule's occurrences in sequence.
 
-use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use duractor_journal::Timestamp;
 use futures_util::FutureExt;
@@ -8,7 +8,8 @@ use tokio::time::sleep;
 
 use super::{
     calendar::{Calendar, Next, Schedule},
-    record::{Advance, Record, Schedules, Step, Superseded, record_of},
+    progress::ended,
+    record::{Advance, Record, ResetSchedule, Schedules, Step, Superseded, record_of},
 };
 use crate::{
     entity::erased_effect::{BoxError, panic_text},
@@ -83,8 +84,17 @@ pub(crate) fn plan(
     let expression = calendar.expression().to_owned();
     let run = erased(move |singleton| {
         let (calendar, run) = (calendar.clone(), run.clone());
-        ScheduleRunner { calendar, singleton, run, awaited: None, failures: 0, blocked: false }
-            .run_loop()
+        let ended = BTreeSet::new();
+        ScheduleRunner {
+            calendar,
+            singleton,
+            run,
+            awaited: None,
+            failures: 0,
+            blocked: false,
+            ended,
+        }
+        .run_loop()
     });
     Ok(SingletonSpec::scheduled(id, expression, run))
 }
@@ -99,6 +109,8 @@ struct ScheduleRunner {
     failures: u32,
     /// Whether the warning about a clock that was ahead has been logged.
     blocked: bool,
+    /// Occurrences that have ended. They lie ahead if the record's settled time was moved back.
+    ended: BTreeSet<Timestamp>,
 }
 
 impl ScheduleRunner {
@@ -106,18 +118,25 @@ impl ScheduleRunner {
     /// the run, and the singleton is restarted.
     async fn run_loop(mut self) -> Result<(), BoxError> {
         let mut record = self.set(self.singleton.now()?).await?;
+        self.ended = self.read_ended().await?;
         self.singleton.work_resumed().await;
         while !self.singleton.is_ending() {
             let now = self.singleton.now()?;
-            if self.is_blocked(&record, now) {
+            if record.is_ahead(now) {
+                self.resume_if_passed_over(&record, now).await?;
                 // The schedule may have been reset.
                 record = self.set(now).await?;
             }
+            self.report_blocked(&record, now);
             let next = self.next(&record, now);
             let name = self.singleton.name();
             let wait = match next {
                 Next::Wait(due) => due.since(now),
                 Next::Never => Duration::MAX,
+                Next::Run(at) if record.begun.is_none() && self.ended.contains(&at) => {
+                    record = self.advance(Step::Skip(at)).await?;
+                    continue;
+                }
                 Next::Run(at) => {
                     record = self.advance(Step::Begin(at)).await?;
                     match self.run_occurrence(at).await {
@@ -160,9 +179,34 @@ impl ScheduleRunner {
         self.advance(Step::Set(self.calendar.expression().to_owned(), now)).await
     }
 
-    /// Returns whether the schedule is blocked because an occurrence ran while a clock was far
-    /// ahead. Logs this once.
-    fn is_blocked(&mut self, record: &Record, now: Timestamp) -> bool {
+    async fn read_ended(&self) -> Result<BTreeSet<Timestamp>, BoxError> {
+        let shared = self.singleton.node()?;
+        Ok(ended(&shared, self.singleton.name()).await?)
+    }
+
+    /// Resets the schedule if its history proves that the next occurrence has not run, because a
+    /// forward step of a clock passed over it. After a backward step, that occurrence has run.
+    async fn resume_if_passed_over(
+        &mut self,
+        record: &Record,
+        now: Timestamp,
+    ) -> Result<(), BoxError> {
+        let ended = self.read_ended().await?;
+        let is_open = |due: Timestamp| due <= record.settled && !ended.contains(&due);
+        if record.begun.is_none()
+            && ended.first().is_some_and(|first| *first <= now)
+            && self.calendar.after(now).is_some_and(is_open)
+        {
+            let name = self.singleton.name();
+            tracing::warn!(name, "resuming a schedule that ran while a clock was ahead");
+            self.ended.extend(ended);
+            self.singleton.entity::<Schedules>(name)?.ask(ResetSchedule {}).await?;
+        }
+        Ok(())
+    }
+
+    /// Logs once that the schedule is blocked because an occurrence ran while a clock was far ahead.
+    fn report_blocked(&mut self, record: &Record, now: Timestamp) {
         let blocked = record.is_ahead(now);
         if blocked && !self.blocked {
             let name = self.singleton.name();
@@ -176,7 +220,6 @@ impl ScheduleRunner {
             );
         }
         self.blocked = blocked;
-        blocked
     }
 
     /// Returns the next action.
