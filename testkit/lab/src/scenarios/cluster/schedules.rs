@@ -4,7 +4,7 @@
 //!
 //! - **W**: two runs of a schedule never overlap, and their tokens increase.
 //! - **A**: no started occurrence is left unfinished.
-//! - **L**: no occurrence runs again after a later one, or after it is recorded as done.
+//! - **L**: no occurrence runs again after another one, or after it is recorded as done.
 //! - No occurrence runs before it is due according to the fastest clock.
 //! - **V**: at the end of the run, the last occurrence completes, and further ones follow if no
 //!   clock was ahead.

@@ -6,6 +6,8 @@ use crate::scenarios::prelude::*;
 #[derive(Default)]
 pub(crate) struct Schedules {
     pub(crate) inner: Mutex<BTreeMap<String, Last>>,
+    /// Every occurrence that has started, with its schedule's name.
+    started: Mutex<BTreeSet<(String, u64)>>,
     /// The furthest that any clock was ahead, in milliseconds.
     pub(crate) ahead_ms: AtomicU64,
 }
@@ -33,10 +35,11 @@ impl Schedules {
         if at > newest {
             return Err(format!("S: {name} ran for {at}, but no clock is past {newest}"));
         }
-        if at < last.at {
-            return Err(format!("L: {name} ran for {at} after running for {}", last.at));
+        // An earlier occurrence can be new, if a clock that was ahead has passed over it.
+        if !self.started.lock().insert((name.to_owned(), at)) && at != last.at {
+            return Err(format!("L: {name} ran for {at} again after running for {}", last.at));
         }
-        if at > last.at && last.at > 0 && last.ended.is_none() {
+        if at != last.at && last.at > 0 && last.ended.is_none() {
             let left = last.at;
             return Err(format!("A: {name} ran for {at}, but {left} was left unfinished"));
         }
@@ -88,6 +91,8 @@ mod tests {
         assert_eq!(begin(4), Ok(true), "the schedule's record decides whether this is allowed");
         assert!(begin(5).expect_err("left").contains("left unfinished"));
         assert!(begin(4).expect_err("back").contains("after running for 5"));
+        schedules.end("a", 4, true);
+        assert_eq!(begin(1), Ok(false), "it was passed over");
         assert!(begin(10).expect_err("early").contains("no clock"));
     }
 }
