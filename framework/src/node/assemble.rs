@@ -2,11 +2,13 @@
 //! watcher and the services.
 
 use std::{
-    any::TypeId, collections::HashMap, future::pending, path::Path, sync::Arc, time::Duration,
+    any::TypeId, collections::HashMap, future::pending, io::ErrorKind, path::Path, sync::Arc,
+    time::Duration,
 };
 
 use duractor_journal::{
-    Env, Journal, LogConfig, LogJournal, ShardId, encryption::Keyring, shard_map::PerShard,
+    Env, Journal, JournalError, LogConfig, LogJournal, ShardId, encryption::Keyring,
+    shard_map::PerShard,
 };
 use duractor_snapshot::{RedbSnapshots, SnapshotOptions, SnapshotStore};
 use futures_util::future::join;
@@ -39,6 +41,24 @@ use crate::{
 
 /// The interval between sweeps for idle entities. It is reduced if an idle timeout is short.
 const IDLE_SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Checks that the parent of an absolute data directory exists. A standalone node has no peer that
+/// would notice if it started empty beside its volume.
+pub(super) async fn expect_parent(dir: &Path, env: &Env) -> Result<(), JournalError> {
+    let Some(parent) = dir.parent().filter(|_| dir.is_absolute()) else { return Ok(()) };
+    let (disk, path) = (env.disk.clone(), parent.to_owned());
+    match env.offload(move || disk.list(&path)).await {
+        Some(Err(error)) if error.kind() == ErrorKind::NotFound => {
+            let message = format!(
+                "{} does not exist; mount its volume or, to start without data, create it",
+                parent.display()
+            );
+            Err(JournalError::Io { doing: "creating", path: dir.to_owned(), message })
+        }
+        // Opening the log reports any other error.
+        _ => Ok(()),
+    }
+}
 
 /// Opens the stores that the application did not provide. Returns a stamp if it provided neither.
 pub(super) async fn stores(

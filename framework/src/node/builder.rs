@@ -16,7 +16,7 @@ use futures_util::{FutureExt, future::BoxFuture};
 use self::join::{ClusterSetup, wait_ready};
 use super::{
     Node,
-    assemble::{assemble, stores},
+    assemble::{assemble, expect_parent, stores},
     storage::Storage,
 };
 use crate::{
@@ -42,7 +42,9 @@ use crate::{
 };
 
 impl Node {
-    /// Creates a builder for a node that stores its files in `dir`.
+    /// Creates a builder for a node that stores its files in `dir`, which is created if necessary.
+    /// For a standalone node, the parent of an absolute path must exist, because a missing one
+    /// suggests a volume that is not mounted.
     pub fn builder(dir: impl Into<PathBuf>) -> NodeBuilder {
         NodeBuilder {
             dir: dir.into(),
@@ -298,6 +300,7 @@ impl NodeBuilder {
         self.services.0.iter_mut().try_for_each(|service| service.check(&self.declared))?;
         let Some(mut cluster_setup) = self.cluster_setup.take() else {
             if self.journal.is_none() {
+                expect_parent(&self.dir, &self.env).await?;
                 database::expect_unused(&self.dir, &self.env).await?;
                 let restored = restore_if_empty(&self.dir, &self.env, &self.if_empty);
                 self.shards = restored.await?.or(self.shards);

@@ -13,3 +13,13 @@ fn standalone(dir: &Path) -> NodeBuilder {
     let account = Account { settings: settings.delete_events(true) };
     Node::builder(dir).storage(&config).shards(2).register(account)
 }
+
+#[tokio::test]
+async fn standalone_node_creates_only_the_last_component_of_its_path() {
+    let mount_point = tempfile::tempdir().unwrap();
+    let parent = mount_point.path().join("services");
+    let error = standalone(&parent.join("orders")).start().await.err().unwrap();
+    assert!(error.to_string().contains("mount its volume"), "{error}");
+    fs::create_dir(&parent).expect("nothing was created");
+    standalone(&parent.join("orders")).start().await.unwrap().shutdown().await;
+}
