@@ -15,7 +15,6 @@ use super::{
     elsewhere, purge, references,
     register::{self, HAS_NOTICE, IS_NOTICE, NO_TRANSACTIONS, Open, Step},
     service::{Digests, Erasures},
-    state::ErasureState,
     wire::{Progress, Purged, Request, Response},
 };
 use crate::{
@@ -37,7 +36,7 @@ const CONFIRM_INTERVAL: Duration = Duration::from_millis(500);
 struct Ready {
     shard: ShardId,
     erasures: Vec<Open>,
-    /// The projections that were not told, or not in time, with the erasure's event.
+    /// The projections that were not told, with the erasure's event.
     missed: Vec<(Seq, String)>,
 }
 
@@ -115,20 +114,16 @@ async fn ready(service: &Erasures, shard: ShardId, max: usize) -> Result<Ready, 
     if unprepared.is_empty() || kinds.iter().filter(|it| it.evict_erased(&evict)).count() > 0 {
         return Ok(ready);
     }
-    let state = service.shared.state::<ErasureState>();
-    let now = service.shared.env.clock.now();
-    let patience = Duration::from_millis(state.settings().deadline_ms / 2);
     let inventory = Inventory::read(&service.shared).await?;
     for open in unprepared {
         let mut behind = service.shared.observed.readers.behind(&open.kind, shard, open.position);
         behind.retain(|_| open.flags & HAS_NOTICE != 0);
-        if !behind.is_empty() && now.since(open.at) < patience {
+        if !behind.is_empty() {
             let waiting =
                 format!("the projection {} has not reached an erasure", behind.join(", "));
             service.state().prepare_errors.insert(shard, waiting);
             break;
         }
-        ready.missed.extend(behind.into_iter().map(|name| (open.seq, name.to_owned())));
         let untold = inventory.untold(&service.shared, &open.kind, open.flags & HAS_NOTICE != 0);
         ready.missed.extend(untold.into_iter().map(|name| (open.seq, name)));
         ready.erasures.push(open);

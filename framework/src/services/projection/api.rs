@@ -136,8 +136,7 @@ pub trait Projection: Send + Sync + 'static {
     /// An erasure does not advance the position: [`Deletion::through`] equals [`Deletion::after`].
     /// [`Deletion::seq`] is `i64::MAX`.
     ///
-    /// The erasure waits for this call for up to half of `erasure.deadline_ms`. Then the key is
-    /// purged, and the erasure's status names this projection as having missed it.
+    /// The erasure waits until this call succeeds, and is overdue after `erasure.deadline_ms`.
     ///
     /// # Errors
     ///

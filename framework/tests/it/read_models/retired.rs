@@ -1,4 +1,4 @@
-//! Erasures name the read models that they do not reach.
+//! Erasures wait for the read models that run, and name those that they do not reach.
 
 use duractor::planted::{Planted, plant};
 
@@ -50,6 +50,33 @@ async fn versions_that_no_longer_run_are_listed_until_they_are_forgotten() {
         assert_err!(node.projections().forget(NAME, 3).await, ProjectionError::Unknown { .. });
         node.projections().forget(NAME, 2).await.unwrap();
         assert!(missed(&node, "f").await.is_empty());
+        finish(node).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn erasure_waits_for_a_failing_or_paused_read_model_beyond_its_deadline() {
+    for is_paused in [false, true] {
+        let (world, model, clock) =
+            (World::new(), Model::default(), WallClock::starting_at(1 << 40));
+        let builder = builder(&world).env(env_with(clock.clone()));
+        let node = builder.project(model.spec()).start().await.unwrap();
+        add_all(&node, &[("a", 1)]).await;
+        if is_paused {
+            node.projections().pause(NAME).await.unwrap();
+        } else {
+            model.tables().down.insert(1);
+        }
+        sleep(LONG).await;
+        node.erase(&id("a")).await.unwrap();
+        clock.ahead_ms.store(2 * 3_600_000, SeqCst);
+        sleep(LONG * 2).await;
+        let status = node.erasure_status(&id("a")).await.unwrap().unwrap();
+        assert!(status.overdue && status.waiting_for.unwrap().contains(NAME));
+
+        model.tables().down.clear();
+        node.projections().resume(NAME).await.unwrap();
+        assert!(node.wait_erased(&id("a")).await.unwrap().unwrap().missed_projections.is_empty());
         finish(node).await;
     }
 }
