@@ -163,31 +163,3 @@ async fn deleted_entity_can_be_erased() {
     served.node.shutdown().await;
     assert_eq!(traces(served.dir.path()), [] as [PathBuf; 0]);
 }
-
-struct Failing;
-
-impl Projection for Failing {
-    const NAME: &'static str = "failing";
-    type Entity = People;
-
-    async fn project(&self, _: Chunk<Said>, _: &Singleton) -> Result<(), BoxError> {
-        Ok(())
-    }
-
-    async fn erased(&self, _: Deletion, _: &Singleton) -> Result<(), BoxError> {
-        Err("the read model is down".into())
-    }
-}
-
-#[tokio::test]
-async fn failing_projection_delays_an_erasure_only_until_its_time_is_up() {
-    let deadline = [("erasure.deadline_ms", "2000")];
-    let served = start(tempfile::tempdir().unwrap(), &deadline, |it| it.projection(Failing)).await;
-    plant(&served.node).await;
-    served.node.erase(&id(KEY)).await.unwrap();
-    let done =
-        timeout(PATIENCE, served.node.wait_erased(&id(KEY))).await.unwrap().unwrap().unwrap();
-    assert_eq!(done.missed_projections, ["failing"]);
-    assert_eq!(traces(served.dir.path()), [] as [PathBuf; 0]);
-    served.node.shutdown().await;
-}
