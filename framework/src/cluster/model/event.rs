@@ -12,7 +12,7 @@ pub const STATE_KIND: &str = "duractor.cluster";
 ///
 /// Nodes write what a level adds only once every member has that level, so that nodes of two
 /// releases can share a cluster.
-pub const LEVEL: u16 = 9;
+pub const LEVEL: u16 = 10;
 
 /// The level of the previous release. Only nodes of at least this level are admitted, so every member
 /// counts as having it, even one that last ran an older release.
