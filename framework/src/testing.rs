@@ -27,7 +27,7 @@ use crate::{
         error::AskError,
         event_sourced::EventSourced,
         settings::EntitySettings,
-        state_machine::{image, window::DedupWindow},
+        state_machine::image,
         system_state::{Call, Reserved, SystemRequest, SystemState},
     },
     node::{Node, NodeBuilder},
@@ -159,9 +159,7 @@ pub fn register_shared<E: EventSourced>(builder: NodeBuilder, entity: Arc<E>) ->
 pub fn snapshot_image<S: Serialize>(state: &S) -> Result<Bytes, CodecError> {
     let state = postcard::to_allocvec(state).map_err(|error| error.to_string());
     state
-        .and_then(|state| {
-            image::encode(None, &state, &DedupWindow::default(), &SystemState::default())
-        })
+        .and_then(|state| image::encode(None, &state, &[], &SystemState::default()))
         .map_err(|error| CodecError::Encode { name: "state".to_owned(), reason: error })
 }
 

@@ -125,7 +125,7 @@ pub fn bytes_of<'a>(
     events: impl IntoIterator<Item = &'a NewEvent>,
 ) -> usize {
     let request = request
-        .map_or(0, |request| 2 * LENGTH_OVERHEAD + request.id.as_str().len() + request.reply.len());
+        .map_or(0, |request| 2 * LENGTH_OVERHEAD + request.id.stored().len() + request.reply.len());
     let entity = entity.kind().len() + entity.key().len();
     BATCH_OVERHEAD + entity + request + events.into_iter().map(event_bytes).sum::<usize>()
 }

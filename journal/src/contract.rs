@@ -77,6 +77,7 @@ mod limits;
 mod model;
 mod owner;
 mod read;
+mod requests;
 mod restart;
 mod tail;
 mod together;
@@ -90,6 +91,7 @@ pub use limits::*;
 pub use model::*;
 pub use owner::*;
 pub use read::*;
+pub use requests::*;
 pub use restart::*;
 pub use tail::*;
 pub use together::*;
@@ -212,6 +214,7 @@ macro_rules! journal_contract_cases {
             entities_are_listed_in_order
             records_come_back_as_written
             any_key_has_its_own_stream
+            requests_are_found
             an_acknowledged_event_is_read_at_once
             maintenance_changes_nothing
             tail_gives_each_record_once_in_order

@@ -22,6 +22,7 @@ use crate::{
     id::{EntityId, Position, Seq, ShardId, Term},
     purger::Purger,
     record::{AppendBatch, EventRecord, Limits},
+    request::RequestSearch,
     scrub::ScrubStatus,
     shard_map::SharedShardMap,
     stats::JournalStats,
@@ -169,7 +170,8 @@ impl ReplayRange {
 ///   every replayed or tailed record. They are [`submit`](Journal::submit),
 ///   [`submit_early`](Journal::submit_early), [`append`](Journal::append),
 ///   [`append_all`](Journal::append_all), [`import`](Journal::import),
-///   [`head_from`](Journal::head_from),
+///   [`head_from`](Journal::head_from), [`find_requests`](Journal::find_requests),
+///   [`finds_requests_quickly`](Journal::finds_requests_quickly),
 ///   [`entities_with_last_event`](Journal::entities_with_last_event), [`follow`](Journal::follow)
 ///   and [`backlog`](Journal::backlog). A wrapper that does not intercept their data can forward
 ///   them too, because the wrapped journal may have faster versions.
@@ -385,6 +387,31 @@ pub trait Journal: Send + Sync + 'static {
     /// A replay reflects one moment between the call and its first chunk. A later deletion does not
     /// affect it, because the events that it returns must not have a gap.
     fn replay(&self, entity: &EntityId, range: ReplayRange) -> RecordChunks;
+
+    /// Returns the records that [match](RequestSearch::matches) a search, in any order. Deleted
+    /// events are left out. If an id was used more than once, its earlier uses may be left out too.
+    ///
+    /// An entity calls this for most commands with a request id, once it has more such requests
+    /// than it keeps in memory. The default replays the whole range, so a journal with busy entities
+    /// needs an index, and a wrapper should forward this method if it can.
+    fn find_requests(
+        &self,
+        search: RequestSearch,
+    ) -> BoxFuture<'static, Result<Vec<EventRecord>, JournalError>> {
+        let range = ReplayRange { to: search.to, ..ReplayRange::from(search.from) };
+        let chunks = self.replay(&search.entity, range);
+        let matching = move |mut records: Vec<EventRecord>| {
+            records.retain(|record| search.matches(record));
+            records
+        };
+        Box::pin(chunks.map_ok(matching).try_concat())
+    }
+
+    /// Returns whether [`find_requests`](Self::find_requests) usually takes only microseconds.
+    /// Entities then keep fewer requests in memory. Defaults to `false`, also in a wrapper.
+    fn finds_requests_quickly(&self) -> bool {
+        false
+    }
 
     /// Returns the entity's highest sequence number and the sequence number up to which its events
     /// are deleted.

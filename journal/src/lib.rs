@@ -60,6 +60,7 @@ pub mod planted;
 mod purger;
 pub mod raft;
 pub mod record;
+mod request;
 mod scrub;
 pub mod shard_map;
 #[doc(hidden)]
@@ -91,6 +92,7 @@ pub use memory::MemoryJournal;
 pub use purger::Purger;
 pub use raft::{GroupStatus, LogJournal, Replication, Role, Timing};
 pub use record::{AppendBatch, EventRecord, Limits, NewEvent, Request, RequestId};
+pub use request::RequestSearch;
 pub use scrub::ScrubStatus;
 pub use shard_map::{ShardMap, SharedShardMap};
 pub use stats::{JournalStats, Lag, ReplicaStats};

@@ -1,61 +1,17 @@
 //! Events and batches, as they are written and read back.
 
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use crate::id::{EntityId, Position, Seq, Term, Timestamp};
+pub use crate::request::{InvalidRequestId, MAX_REQUEST_ID_BYTES, RequestId};
 
-/// Maximum length of a request id, in UTF-8 bytes.
-pub const MAX_REQUEST_ID_BYTES: usize = 128;
 /// Maximum length of an event name, tag, metadata key or metadata value, in UTF-8 bytes.
 pub const MAX_NAME_BYTES: usize = 255;
 
 /// Maximum number of batches in an atomic append.
 pub const MAX_TOGETHER: usize = 64;
-
-/// A command's idempotency key, chosen by the caller. A command that is repeated with the same
-/// request id takes effect only once.
-///
-/// A request id has 1 to [`MAX_REQUEST_ID_BYTES`] bytes of UTF-8 and is compared bytewise.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct RequestId(Arc<str>);
-
-/// The error for a string that is not a valid [`RequestId`].
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("a request id must have 1 to {MAX_REQUEST_ID_BYTES} bytes, but this one has {bytes}")]
-pub struct InvalidRequestId {
-    /// The string's length in bytes.
-    pub bytes: usize,
-}
-
-impl RequestId {
-    /// Creates a request id.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`InvalidRequestId`] if `id` is empty or longer than [`MAX_REQUEST_ID_BYTES`].
-    pub fn new(id: &str) -> Result<Self, InvalidRequestId> {
-        if id.is_empty() || id.len() > MAX_REQUEST_ID_BYTES {
-            return Err(InvalidRequestId { bytes: id.len() });
-        }
-        Ok(Self(id.into()))
-    }
-
-    /// Returns the id as a string.
-    #[must_use]
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
-}
-
-impl fmt::Debug for RequestId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
 
 /// The request that produced a batch. The journal stores it with its reply, so that a retry gets
 /// the original reply even after a restart or failover.

@@ -181,6 +181,12 @@ pub trait Command: Sized + Send + 'static {
         out.value(&self.encode().map_err(serde::ser::Error::custom)?)
     }
 
+    /// Writes the fields in the form in which a repeated request id compares them.
+    #[doc(hidden)]
+    fn request_fields(&self, out: &mut Canonical) -> Result<(), Failed> {
+        self.canonical(out)
+    }
+
     /// Describes every known version. Hand-written implementations have no shape and are not
     /// checked.
     #[doc(hidden)]

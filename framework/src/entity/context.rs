@@ -27,6 +27,8 @@ pub struct Context {
     pub(crate) numbers: AssignedNumbers,
     /// Whether a command waits for a call, so that a deletion would drop its reply.
     pub(crate) has_waiters: bool,
+    /// The newest event that only records an answer, and the last event before it that does more.
+    pub(crate) answered: (Seq, Seq),
 }
 
 impl Context {
@@ -40,7 +42,23 @@ impl Context {
             metadata: Metadata::new(),
             numbers: AssignedNumbers::default(),
             has_waiters: false,
+            answered: (Seq::ZERO, Seq::ZERO),
         }
+    }
+
+    /// Records that the next event, at `seq`, only records the answer to a request.
+    pub(crate) fn note_answer(&mut self, seq: Seq) {
+        self.answered = (seq, self.last_change());
+    }
+
+    /// Returns a revision since which the entity has at most answered requests.
+    pub(crate) fn last_change(&self) -> Seq {
+        if self.answered.0 == self.revision { self.answered.1 } else { self.revision }
+    }
+
+    /// Returns whether the entity has never written more than answers.
+    pub(crate) fn is_unborn(&self) -> bool {
+        self.last_change() == Seq::ZERO
     }
 
     /// Returns the id of the entity that handles the command.
@@ -62,10 +80,10 @@ impl Context {
     }
 
     /// Returns the revision of the state that the handler sees: the sequence number of its newest
-    /// event, which is also the number of events applied.
+    /// event, or zero if it has never existed. The framework's own events count too.
     #[must_use]
     pub fn revision(&self) -> Seq {
-        self.revision
+        if self.is_unborn() { Seq::ZERO } else { self.revision }
     }
 
     /// Returns the node's wall-clock time in milliseconds since the Unix epoch. The command's
@@ -110,8 +128,8 @@ impl Context {
     pub fn idempotency_key(&self) -> Option<String> {
         if let Some(id) = &self.request_id {
             return Some(match self.entity.tenant() {
-                Some(tenant) => format!("request {} of tenant {tenant}", id.as_str()),
-                None => id.as_str().to_owned(),
+                Some(tenant) => format!("request {} of tenant {tenant}", id.stored()),
+                None => id.stored().to_owned(),
             });
         }
         let entity = &self.entity;
@@ -150,8 +168,8 @@ impl Context {
     pub(crate) fn with_noted_numbers(self) -> Self {
         let mut all = self.request_id.iter().flat_map(|request| noted(&self.entity, request));
         let same = all.rfind(|it| (it.revision, it.now) == (self.revision, self.now));
-        let Some(Self { numbers, .. }) = same else { return self };
-        Self { numbers, ..self }
+        let Some(Self { numbers, answered, .. }) = same else { return self };
+        Self { numbers, answered, ..self }
     }
 }
 

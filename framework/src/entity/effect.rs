@@ -51,6 +51,13 @@ pub trait Handle<C: Command>: EventSourced {
     /// and the entity reloads its state from its stored events, unless it has done so in the last
     /// second. Its stash, timers and other work are unaffected.
     fn handle(&self, state: &Self::State, command: C, context: &Context) -> Effect<Self, C::Reply>;
+
+    /// Returns whether a reply that changes nothing is remembered with the request id. If that is not
+    /// known, only a veto or an `Err` is.
+    #[doc(hidden)]
+    fn is_final(_: &C::Reply) -> Option<bool> {
+        None
+    }
 }
 
 /// The result of a command handler: the events to persist, the reply, and any other actions.

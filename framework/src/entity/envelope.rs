@@ -18,6 +18,7 @@ use crate::{
         erased_effect::{BoxEnvelope, Envelope, ErasedEffect, Options, Sent},
         error::AskError,
         rejection::Rejection,
+        request::{Fields, is_error},
     },
 };
 
@@ -86,6 +87,8 @@ struct Caller {
     options: Options,
     /// `None` for a command sent with `tell`.
     reply: Option<Reply>,
+    /// The digest of the command, once it has been asked for.
+    fields: Option<Fields>,
 }
 
 impl Caller {
@@ -176,7 +179,10 @@ pub(crate) fn timed<E: Handle<C>, C: Command>(command: C) -> BoxEnvelope {
 
 impl<E: Handle<C>, C: Command> Delivery<E, C> {
     fn boxed(command: C, options: Options, reply: Option<Reply>) -> BoxEnvelope {
-        Box::new(Self { stage: Stage::Fresh(command), caller: Caller { options, reply } })
+        Box::new(Self {
+            stage: Stage::Fresh(command),
+            caller: Caller { options, reply, fields: None },
+        })
     }
 
     fn decide(
@@ -207,6 +213,18 @@ impl<E: Handle<C>, C: Command> Envelope for Delivery<E, C> {
 
     fn has_handler(&self) -> bool {
         true
+    }
+
+    fn fields(&mut self) -> Option<Fields> {
+        if let (Stage::Fresh(command), None) = (&self.stage, self.caller.fields) {
+            self.caller.fields = Fields::of(command);
+        }
+        self.caller.fields
+    }
+
+    fn is_final(&self, vetoes: bool) -> bool {
+        let Stage::Settled(reply) = &self.stage else { return false };
+        <E as Handle<C>>::is_final(reply).unwrap_or_else(|| vetoes || is_error(reply))
     }
 
     fn handle(

@@ -25,6 +25,7 @@ use crate::{
         error::AskError,
         metadata::Metadata,
         rejection::Rejection,
+        request::Fields,
         system_state::{AssignedNumbers, Origin, SystemRequest, SystemState, activities::Waiter},
         txn::{ReadySender, TxId},
     },
@@ -170,6 +171,18 @@ pub(crate) trait Envelope: Send {
     /// Returns whether it has made a call, and waits for the reply that follows from the result.
     fn is_waiting(&self) -> bool {
         false
+    }
+
+    /// Returns the digest of the command's fields. The first call must precede
+    /// [`handle`](Envelope::handle).
+    fn fields(&mut self) -> Option<Fields> {
+        None
+    }
+
+    /// Returns whether the settled reply is the request's outcome although nothing was changed.
+    /// `vetoes` is whether the handler has rejected the command.
+    fn is_final(&self, vetoes: bool) -> bool {
+        vetoes
     }
 
     /// Inspects the entity's system state before the command is handled.

@@ -36,10 +36,9 @@ pub enum AskError {
     },
     /// The entity accepts no more work at the moment (backpressure). Retry later.
     ///
-    /// Its [`mailbox`](crate::EntitySettings::mailbox) is full, the command would add to a full
+    /// Its [`mailbox`](crate::EntitySettings::mailbox) is full, or the command would add to a full
     /// [`outbox`](crate::EntitySettings::outbox) or to too many running
-    /// [side effects](crate::Effect::then), or the entity remembers
-    /// [`dedup_max_ids`](crate::EntitySettings::dedup_max_ids) request ids.
+    /// [side effects](crate::Effect::then).
     #[error("{}", busy_message(.entity, .waiting))]
     Busy {
         /// The entity. For a full outbox, the kind is `duractor.outbox`, and the key describes the
@@ -230,9 +229,9 @@ pub enum AskError {
         /// The entity.
         entity: EntityId,
     },
-    /// The request id was already used, but its reply is no longer kept, or no encoding preserved
-    /// it. The command was not executed again. Do not resend it: once the id is forgotten, it would
-    /// be. See [`EntitySettings::dedup_min_age`](crate::EntitySettings::dedup_min_age).
+    /// The request id was already used, but its reply was too large to store, or no encoding
+    /// preserved it. The command was not executed again. Do not resend it: after
+    /// [`dedup_age`](crate::EntitySettings::dedup_age), it would be.
     ///
     /// A caller on another node receives [`Remote`](Self::Remote) with the same commit status.
     #[error("{entity} has already executed this request, but no longer has its reply")]

@@ -17,7 +17,7 @@ const RESERVED_PREFIX: &str = "duractor.";
 /// The key under which a request's digest reaches the entity's owner. No event is stored with it.
 const REQUEST_DIGEST: &str = "duractor.request";
 /// The length of a request's digest, which is hexadecimal.
-pub(crate) const DIGEST_BYTES: usize = 32;
+const DIGEST_BYTES: usize = duractor_journal::RequestId::DIGEST_BYTES;
 
 /// The stored form of metadata.
 pub(crate) type Entries = BTreeMap<String, String>;

@@ -25,6 +25,7 @@ pub(crate) mod multi_site;
 pub(crate) mod pending_work;
 pub(crate) mod read;
 pub(crate) mod rejection;
+pub(crate) mod request;
 pub(crate) mod settings;
 pub(crate) mod shapes;
 pub(crate) mod state_machine;

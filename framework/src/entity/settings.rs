@@ -18,9 +18,6 @@ use std::time::Duration;
 pub struct EntitySettings {
     /// The number of events between snapshots. Defaults to `None`, which takes snapshots only when
     /// [`EventSourced::wants_snapshot`](crate::EventSourced::wants_snapshot) requests one.
-    ///
-    /// Snapshots are further apart while an entity remembers many thousands of request ids beyond
-    /// [`dedup_count`](Self::dedup_count), because each snapshot contains them.
     pub snapshot_every: Option<u64>,
     /// The number of snapshots kept per entity. Defaults to 2.
     pub keep_snapshots: usize,
@@ -70,11 +67,13 @@ pub struct EntitySettings {
     /// The maximum size in bytes of an entity's uncommitted events. One batch is always allowed,
     /// regardless of its size. Defaults to 1 MiB.
     pub max_in_flight_bytes: usize,
-    /// The number of recent request ids that an entity remembers for
-    /// [`dedup_age`](Self::dedup_age). Older ones are remembered for
-    /// [`dedup_min_age`](Self::dedup_min_age). 0 disables deduplication. Defaults to 1,000.
+    /// The most requests that an entity keeps in its snapshots. It looks up the others in the
+    /// journal, and does not delete their events until they expire. 0 disables deduplication.
+    /// Defaults to 1,000.
+    ///
+    /// On the built-in log, a kind without [`delete_events`](Self::delete_events) keeps at most 16.
     pub dedup_count: usize,
-    /// The longest time for which a request id is remembered. Defaults to 24 hours.
+    /// How long a request id is remembered, however many others follow. Defaults to 24 hours.
     pub dedup_age: Duration,
     /// The number of pending deliveries per entity at which backpressure begins. Defaults to 1,000.
     ///
@@ -122,21 +121,9 @@ pub struct EntitySettings {
     pub restart_min: Duration,
     /// The maximum delay before a failed entity restarts. Defaults to 10 seconds.
     pub restart_max: Duration,
-    /// How long a request id is remembered however many newer requests follow, unless `dedup_age`
-    /// is shorter. Set it to the longest time by which a duplicate can be delayed. Defaults to 60
-    /// seconds.
-    ///
-    /// The newest replies are kept in up to 4 MiB per entity. Among the latest `dedup_count`,
-    /// those of up to 128 bytes are always kept. A duplicate of any other request fails with
-    /// [`AskError::AlreadyExecuted`](crate::AskError::AlreadyExecuted).
+    /// How long a generated request id is remembered, unless `dedup_age` is shorter. If its caller's
+    /// timeout is longer, it is remembered like any other id. Defaults to 60 seconds.
     pub dedup_min_age: Duration,
-    /// The maximum number of request ids that an entity remembers, unless `dedup_count` is higher.
-    /// Defaults to 3 million, which allows 50,000 per second and takes about 100 MB of memory and
-    /// 28 MB in a snapshot.
-    ///
-    /// At the limit, a command that would add a request id fails with
-    /// [`AskError::Busy`](crate::AskError::Busy) until older ids reach `dedup_min_age`.
-    pub dedup_max_ids: usize,
     /// Whether backups encrypt each entity's data with a key of its own, which an
     /// [erasure](crate::erasure) destroys. The entity is then unreadable in existing backups too.
     /// Defaults to `false`.
@@ -182,7 +169,6 @@ impl Default for EntitySettings {
             dedup_count: 1000,
             dedup_age: Duration::from_secs(24 * 60 * 60),
             dedup_min_age: Duration::from_secs(60),
-            dedup_max_ids: 3_000_000,
             entity_keys: false,
             multi_site: false,
             outbox: 1000,
@@ -288,11 +274,6 @@ impl EntitySettings {
     #[must_use]
     pub fn dedup_min_age(self, dedup_min_age: Duration) -> Self {
         Self { dedup_min_age, ..self }
-    }
-
-    #[must_use]
-    pub fn dedup_max_ids(self, dedup_max_ids: usize) -> Self {
-        Self { dedup_max_ids, ..self }
     }
 
     #[must_use]

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use duractor_journal::{EntityId, Seq, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use self::shared::{Close, Ledger, Open, SEPARATOR, is_shared};
+use self::shared::{Close, Ledger, Open, is_shared};
 use crate::{
     Command, Event,
     entity::{
@@ -55,7 +55,7 @@ pub(crate) struct Coordinator;
 ///
 /// Returns an error if `id` is not a valid entity key.
 pub(crate) fn coordinator(id: &str) -> Result<EntityId, AskError> {
-    let key = id.split_once(SEPARATOR).map_or(id, |(key, _)| key);
+    let key = id.split_once(TxId::SEPARATOR).map_or(id, |(key, _)| key);
     EntityId::new(COORDINATOR, key).map_err(|error| AskError::unencodable(COORDINATOR, error))
 }
 
@@ -65,7 +65,8 @@ pub(crate) type Prepared = (EntityId, u64);
 
 #[derive(Debug, Clone, PartialEq, Eq, Event)]
 pub(crate) enum Decided {
-    /// The attempt is committed, with these participants and the replies to their commands.
+    /// The attempt is committed, with these participants and the replies to their commands. The
+    /// digests of those commands may follow the replies.
     #[event(name = "committed")]
     Committed { attempt: u64, parts: Vec<Prepared>, replies: Vec<Bytes> },
     /// The attempt will never commit.
@@ -174,6 +175,7 @@ impl Decisions {
             return self.ledger().redact(erased);
         };
         let (mut parts, mut replies) = (parts.clone(), replies.clone());
+        replies.truncate(parts.len());
         for ((entity, _), reply) in parts.iter_mut().zip(&mut replies) {
             if erased.contains(entity) {
                 (*entity, *reply) = (nobody(), Bytes::new());

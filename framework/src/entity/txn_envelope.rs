@@ -21,6 +21,7 @@ use crate::{
         erased::{DynEntity, DynState},
         erased_effect::{BoxEnvelope, Envelope, ErasedEffect, Options, Sent, Step},
         error::AskError,
+        request::Fields,
     },
 };
 
@@ -37,9 +38,12 @@ impl StepEnvelope {
     pub(crate) fn boxed(
         step: Step,
         name: &'static str,
-        options: Options,
+        mut options: Options,
         reply: Option<RemoteReply>,
     ) -> BoxEnvelope {
+        if let Step::Prepare { tx, .. } = &step {
+            options.request_id = tx.request_id();
+        }
         Box::new(Self { step: Some(step), name, options, reply_result: None, reply })
     }
 }
@@ -58,6 +62,13 @@ impl Envelope for StepEnvelope {
 
     fn options(&self) -> &Options {
         &self.options
+    }
+
+    fn fields(&mut self) -> Option<Fields> {
+        match self.step.as_mut()? {
+            Step::Consider { command, .. } | Step::Prepare { command, .. } => command.fields(),
+            Step::Decide { .. } => None,
+        }
     }
 
     fn is_step(&self) -> bool {

@@ -8,7 +8,7 @@
 mod text;
 mod values;
 
-use std::{fmt::Debug, time::Duration};
+use std::fmt::Debug;
 
 use self::values::command;
 pub use self::{
@@ -103,8 +103,7 @@ pub fn events<E: Event + Debug + PartialEq>(data: &[u8]) {
 
 /// Fuzzes the encoding of entity snapshots.
 pub fn entity_image(data: &[u8]) {
-    // Decoding drops expired request ids, so disable expiry.
-    let settings = EntitySettings::default().dedup_age(Duration::from_millis(u64::MAX));
+    let settings = EntitySettings::default();
     let entity = crate::entity::erased::erase(Coordinator.into());
     let read = |bytes: &[u8]| {
         let read = image::decode(&*entity, &settings, settings.state_version, bytes);

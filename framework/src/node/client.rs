@@ -42,7 +42,7 @@ use crate::{
         trace::Tracer,
     },
     net::link::Certificates,
-    runtime::entity_ref::{ask_options, generate_request_id, recipient},
+    runtime::entity_ref::{ask_options, recipient},
     services::{
         query::keys::{Keys, REQUEST_TIMEOUT, Search},
         schemas::client::ClientShapes,

@@ -2,7 +2,7 @@
 
 use std::{any::TypeId, future::IntoFuture, marker::PhantomData, sync::Arc, time::Duration};
 
-use duractor_journal::{Ack, EntityId, Env, NodeId, RequestId, Seq, Tenant, env::Entropy};
+use duractor_journal::{Ack, EntityId, Env, NodeId, RequestId, Seq, Tenant};
 use futures_util::future::BoxFuture;
 use tokio::{
     sync::oneshot,
@@ -345,12 +345,6 @@ impl<E: EventSourced> EntityRef<E> {
     }
 }
 
-/// Generates a random, unique request id.
-pub(crate) fn generate_request_id(entropy: &dyn Entropy) -> Option<RequestId> {
-    // Cannot fail: the id is neither empty nor too long.
-    RequestId::new(&format!("{:016x}{:016x}", entropy.next_u64(), entropy.next_u64())).ok()
-}
-
 /// A command that has not been sent yet, returned by [`EntityRef::ask`]. Set any options, then
 /// await it to send the command and receive the reply.
 #[must_use = "the command is not sent until this is awaited"]
@@ -368,9 +362,10 @@ macro_rules! ask_options {
         /// Sets an idempotency key that makes the command safe to retry. A retry with the same
         /// request id receives the original reply and changes nothing, even across restarts.
         ///
-        /// Only commands that wrote events are remembered durably. A command that wrote none but
-        /// had side effects or timers is remembered until its entity is removed from memory, for
-        /// example when the shard moves. A command that only replied is handled again.
+        /// The id is remembered for [`dedup_age`](crate::EntitySettings::dedup_age), also if the
+        /// handler rejects the command. Another command with the same id, or this one with other
+        /// fields, fails with [`RequestIdReused`](crate::AskError::RequestIdReused). A read is handled
+        /// again.
         ///
         /// If the kind's [`dedup_count`](crate::EntitySettings::dedup_count) is 0, nothing is
         /// remembered, and an attempt that may have taken effect is not retried. A client does not
@@ -387,7 +382,8 @@ macro_rules! ask_options {
         /// [`timeout`](Self::timeout) expires, and the command takes effect once. To retry safely
         /// after the timeout, choose the id yourself instead.
         pub fn with_generated_request_id(mut self) -> Self {
-            self.options.request_id = generate_request_id(&*self.env().entropy);
+            self.options.request_id =
+                $crate::entity::request::generate_request_id(&*self.env().entropy);
             self
         }
 

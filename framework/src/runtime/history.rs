@@ -5,10 +5,7 @@ use futures_util::{StreamExt, TryStreamExt, stream::BoxStream};
 
 use crate::{
     codec::event::Event,
-    entity::{
-        error::AskError, metadata::Metadata, state_machine::window::binding::unbound,
-        system_state::is_reserved,
-    },
+    entity::{error::AskError, metadata::Metadata, system_state::is_reserved},
 };
 
 /// A stored event. Returned by [`EntityRef::history`](crate::EntityRef::history).
@@ -59,7 +56,7 @@ pub(crate) async fn read_with_metadata<V: Event>(
                 // carries the request id. If the user event already has one, this record belongs to
                 // a later command in the same entry.
                 if let (Some((last, _)), Some(request)) = (events.last_mut(), record.request) {
-                    last.request_id.get_or_insert(unbound(request.id));
+                    last.request_id.get_or_insert(request.id);
                 }
             } else if events.len() as u64 >= max {
                 return Ok(events);
@@ -81,7 +78,7 @@ fn decode<V: Event>(
     let EventRecord { seq, timestamp, request, event, .. } = record;
     let events = V::decode(&event.name, event.schema_version, &event.payload);
     let events = events.map_err(AskError::Codec)?.into_iter();
-    let request_id = request.map(|request| unbound(request.id));
+    let request_id = request.map(|request| request.id);
     let metadata = Metadata::stored(event.metadata);
     Ok(events.map(move |event| {
         (RecordedEvent { seq, timestamp, request_id: request_id.clone(), event }, metadata.clone())

@@ -505,6 +505,10 @@ impl NodeContext {
         self.closed_error().map_or(Ok(()), Err)
     }
 
+    pub(crate) fn has_level(&self, level: u16) -> bool {
+        self.level.load(SeqCst) >= level
+    }
+
     /// Checks that every member supports a cluster level.
     pub(crate) fn check_level(&self, level: u16) -> Result<(), AskError> {
         let supported = self.level.load(SeqCst);

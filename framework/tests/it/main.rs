@@ -56,6 +56,7 @@ mod read_models;
 mod reads;
 mod replicas;
 mod replies;
+mod request_ids;
 mod routing;
 mod schedules;
 mod schemas;

@@ -61,12 +61,11 @@ fn speaker(node: &Node) -> EntityRef<Speaker> {
     node.entity("one").unwrap()
 }
 
-/// The oldest large replies are dropped and their request IDs kept, so the snapshot stays within
-/// its limit.
+/// Large replies beyond a limit stay in the journal instead of the snapshot, and none is lost.
 #[tokio::test(start_paused = true)]
 async fn remembered_replies_are_bounded_by_bytes() {
     const LIMIT: usize = (4 << 20) + 20_000;
-    for (count, writes) in [(70, true), (700, true), (700, false)] {
+    for (count, writes) in [(70, true), (70, false)] {
         let (world, clock) = (World::new(), Arc::new(ManualClock::default()));
         let start = || world.builder().env(env_with(clock.clone())).register(Speaker).start();
         let talk = async |node: &Node, n: u64| {
@@ -87,15 +86,10 @@ async fn remembered_replies_are_bounded_by_bytes() {
             node = start().await.unwrap();
         }
         clock.0.store(23 * 3_600_000, SeqCst);
-        let mut kept = 0;
         for n in 0..count {
-            match talk(&node, n).await {
-                Ok(reply) => kept += reply.len(),
-                Err(AskError::AlreadyExecuted { .. }) if 0 < n && n < count - 40 => {}
-                Err(error) => panic!("request {n}: {error}"),
-            }
+            assert_eq!(talk(&node, n).await.unwrap().len(), if n == 0 { 10 } else { 100_000 });
         }
-        assert!(kept < LIMIT, "{kept} bytes");
+        assert_eq!(world.journal.head(speaker(&node).id()).await.unwrap().last_seq, seq(count));
         finish(node).await;
     }
 }

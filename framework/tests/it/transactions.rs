@@ -348,35 +348,27 @@ async fn read_only_participant_cannot_veto_committed_transaction() {
     finish(node).await;
 }
 
-/// On a single shard, a retry is recognized as long as any of its entities remembers the request.
+/// On a single shard, a retry gets the original replies however many requests have followed.
 #[tokio::test(start_paused = true)]
-async fn one_entity_remembering_the_request_is_enough() {
-    // If it forgot the request, the payer would veto for lack of funds, and the payee would accept
-    // the money again.
-    for payer_forgets in [true, false] {
-        let world = World::new();
-        let settings = EntitySettings::default().dedup_count(2).dedup_min_age(Duration::ZERO);
-        let node = start_with(&world, settings).await;
-        let [a, b] = &funded_purses(&node, true, 5).await;
-        let run = async || {
-            let mut transfer = node.transaction().request_id(request("t"));
-            let (of_a, of_b) = (transfer.ask(a, Move { by: -4 }), transfer.ask(b, Move { by: 4 }));
-            let done = transfer.run().await?;
-            Ok::<_, TransactionError>((done.reply(&of_a).ok(), done.reply(&of_b).ok()))
-        };
-        assert_eq!(run().await.unwrap(), (Some(Ok(1)), Some(Ok(4))));
-        let forgets = if payer_forgets { a } else { b };
-        for id in ["one", "two"] {
-            forgets.ask(Move { by: 1 }).request_id(request(id)).await.unwrap().unwrap();
+async fn entities_find_an_old_transaction_in_the_journal() {
+    let node = start_with(&World::new(), EntitySettings::default().dedup_count(1)).await;
+    let [a, b] = &funded_purses(&node, true, 5).await;
+    for round in 0..3 {
+        for purse in [a, b] {
+            purse
+                .ask(Move { by: 1 })
+                .request_id(request(&round.to_string()))
+                .await
+                .unwrap()
+                .unwrap();
         }
-        let (known, held) = match payer_forgets {
-            true => ((None, Some(Ok(4))), (3, 4)),
-            false => ((Some(Ok(1)), None), (1, 6)),
-        };
-        assert_eq!(run().await.unwrap(), known);
-        assert_eq!((content(a).await, content(b).await), held);
-        finish(node).await;
+        let mut transfer = node.transaction().request_id(request("t"));
+        let (of_a, of_b) = (transfer.ask(a, Move { by: -4 }), transfer.ask(b, Move { by: 4 }));
+        let done = transfer.run().await.unwrap();
+        assert_eq!((done.reply(&of_a).ok(), done.reply(&of_b).ok()), (Some(Ok(2)), Some(Ok(5))));
     }
+    assert_eq!((content(a).await, content(b).await), (4, 7));
+    finish(node).await;
 }
 
 #[tokio::test(start_paused = true)]

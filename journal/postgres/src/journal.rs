@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use duractor_journal::{
     Ack, AppendBatch, AppendDone, AtomicAppendCallback, Backpressure, Changes, Deletions, EntityId,
-    Head, Hold, Journal, JournalError, JournalStats, Limits, Position, Purger, RecordChunks,
-    ReplayRange, Seq, ShardId, Term,
+    EventRecord, Head, Hold, Journal, JournalError, JournalStats, Limits, Position, Purger,
+    RecordChunks, ReplayRange, RequestSearch, Seq, ShardId, Term,
     check::{check_batch, check_together_in},
     encryption::KeyUsage,
     follow::{Filter, Pages},
@@ -20,7 +20,7 @@ use futures_util::{
 use crate::{
     compact::compact,
     database::Failure,
-    encryption, history, leases, read,
+    encryption, history, leases, read, requests,
     row::end_of,
     session::Session,
     write::{Change, Done, Writer},
@@ -167,6 +167,11 @@ impl Journal for PostgresJournal {
             })
         };
         self.head(entity).map_ok(chunks).try_flatten_stream().boxed()
+    }
+
+    fn find_requests(&self, search: RequestSearch) -> Pending<Vec<EventRecord>> {
+        let shard = self.shard_of(&search.entity);
+        reading(&self.session, shard, |it| async move { requests::find(&it, &search).await })
     }
 
     fn entities(

@@ -34,6 +34,7 @@ mod open;
 pub mod planted;
 mod read;
 mod replicated;
+mod requests;
 mod restore;
 mod row;
 mod session;

@@ -29,6 +29,7 @@ use crate::{
                 Trailer, decode_entity, decode_order, decode_order_top, decode_shards,
                 encode_entity, encode_order, encode_order_top, encode_shards,
             },
+            request_index,
         },
     },
     raft::types::{decode_membership, decode_vote, encode_vote},
@@ -92,6 +93,9 @@ pub(super) fn read(kind: Kind, payload: &[u8]) {
         Kind::Directory => {
             round_trip(payload, decode_root, |blocks| encode_root(blocks));
             round_trip(payload, decode_table, |pages| encode_table(pages));
+            round_trip(payload, request_index::decode_tables, |it| {
+                request_index::encode_tables(it)
+            });
             let decode = |payload: &[u8]| decode_postings(payload, &(0..=u64::MAX));
             round_trip(payload, decode, |postings| encode_postings(postings));
         }

@@ -15,6 +15,7 @@ use super::{
         follow::Follow,
         listing::list,
         replay::{Replay, Tail},
+        requests::find_requests,
         verify::verify,
     },
     segment::{active::Live, file_set::FileSet, read_mode::cached_first},
@@ -38,6 +39,8 @@ use crate::{
     histogram::Histogram,
     id::{EntityId, Position, Seq, ShardId},
     journal::{Head, ListedEntity, RecordChunks, ReplayRange},
+    record::EventRecord,
+    request::RequestSearch,
     shard_map::SharedShardMap,
     tier::Tier,
     wait::until,
@@ -330,6 +333,22 @@ impl NodeLog {
             let files = shared.files.clone();
             let find = move |access| files.now().find(&entity, from, access);
             Ok(cached_first(&shared.env, find).await?.0)
+        }
+    }
+
+    /// Searches the applied entries for requests.
+    pub(crate) fn find_requests(
+        &self,
+        search: RequestSearch,
+    ) -> impl Future<Output = Result<Vec<EventRecord>, JournalError>> + Send + use<> {
+        let shared = self.shared.clone();
+        async move {
+            shared.check_not_closed()?;
+            let log = shared.clone();
+            let wake_maintenance = move || log.work.notify_one();
+            let files = shared.files.clone();
+            let find = move |access| find_requests(&files, &search, access, &wake_maintenance);
+            cached_first(&shared.env, find).await
         }
     }
 

@@ -17,11 +17,13 @@ use tokio::sync::Semaphore;
 
 /// The defaulted methods that call the wrapper's own methods. The documentation of `Journal` lists
 /// them too.
-const DERIVED: [&str; 9] = [
+const DERIVED: [&str; 11] = [
     "append",
     "append_all",
     "backlog",
     "entities_with_last_event",
+    "find_requests",
+    "finds_requests_quickly",
     "follow",
     "head_from",
     "import",

@@ -104,7 +104,7 @@ const WORKFLOW_TRIES: usize = 200;
 
 /// Hint for a command that got its reply after an attempt with an unknown outcome.
 const LATE_ATTEMPT_HINT: &str = ". An earlier attempt with an unknown outcome may have arrived late: a \
-                    command that is rejected without writing an event is not deduplicated";
+                    command that only replies, and not with an `Err`, is not deduplicated";
 
 /// Hint for a handler that decides differently when it is re-run.
 const IMPURE_HANDLER_HINT: &str = "Re-running the handler on the same state produces different events. Does \
@@ -298,16 +298,13 @@ impl<'a, E: EventSourced> JournalModel<'a, E> {
     }
 
     /// Returns whether a request may have left the deduplication window by a later record, because
-    /// of its age or the number of other requests.
+    /// of its age.
     fn forgot(&self, first: usize, second: usize) -> bool {
-        let EntitySettings { dedup_count, dedup_age, .. } = *self.settings;
-        let others = self.journal[first + 1..second].iter();
-        let others = others.filter(|record| record.request.is_some()).count();
-        // Clocks jump. If one was far ahead in between, the request was evicted permanently.
+        // Clocks jump. If one was far ahead in between, the request may have expired for good.
         let later = self.journal[first..=second].iter().map(|record| record.timestamp.0).max();
         let age = later.unwrap_or_default() - self.journal[first].timestamp.0;
         // Without deduplication, no request is resent.
-        dedup_count > 0 && (others >= dedup_count || Duration::from_millis(age) > dedup_age)
+        self.settings.dedup_count > 0 && Duration::from_millis(age) > self.settings.dedup_age
     }
 
     /// Compares these records with the handler's decision on the state before them.

@@ -55,7 +55,14 @@ impl Method {
                 }
             }
         };
+        let can_write = self.reply.has_effect;
         quote_spanned! {span=>
+            fn is_final(
+                _: &<#command as ::duractor::Command>::Reply,
+            ) -> ::core::option::Option<bool> {
+                ::core::option::Option::Some(#can_write)
+            }
+
             fn handle(
                 &self,
                 __state: &Self::State,

@@ -10,7 +10,7 @@ pub(super) struct Reply {
     /// The type that the caller receives.
     pub(super) ty: Type,
     /// Whether the method returns an effect, and not only a value.
-    has_effect: bool,
+    pub(super) has_effect: bool,
     /// Whether the method returns a `Result` whose error rejects the command.
     rejects: bool,
 }

@@ -104,7 +104,7 @@ pub struct MemberReport {
     /// The revision of the member's copy of the cluster state.
     #[serde(default)]
     pub revision: u64,
-    /// The time that the member's log takes to make a write durable, in milliseconds. 
+    /// The time that the member's log takes to make a write durable, in milliseconds.
     #[serde(default)]
     pub log_delay_ms: u64,
     /// Always true. Release 0.1.1 asks only such members to probe others.

@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 use duractor_journal::{
     Ack, AppendBatch, AppendDone, AtomicAppendCallback, Deletions, EntityId, EventRecord,
     GroupStatus, Head, Imported, Journal, JournalError, Limits, ListedEntity, Member, Ownership,
-    Ownerships, Position, RecordChunks, ReplayRange, Role, Seq, ShardId, ShardMap, Term,
+    Ownerships, Position, RecordChunks, ReplayRange, RequestSearch, Role, Seq, ShardId, ShardMap,
+    Term,
     follow::{Backlog, Filter, Pages},
 };
 use futures_util::{
@@ -48,6 +49,7 @@ impl Journal for LeasedGroups {
         fn submit_with(batch: AppendBatch, ack: Ack, done: AppendDone);
         fn submit_all(batches: Vec<AppendBatch>, done: AtomicAppendCallback);
         fn replay(entity: &EntityId, range: ReplayRange) -> RecordChunks;
+        fn find_requests(search: RequestSearch) -> Pending<'static, Vec<EventRecord>>;
         fn head(entity: &EntityId) -> Pending<'static, Head>;
         fn delete_to(entity: &EntityId, to: Seq, epoch: Term) -> Pending<'static, ()>;
         fn import(records: Vec<EventRecord>, epoch: Term) -> Pending<'_, Imported>;

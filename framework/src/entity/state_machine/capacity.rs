@@ -6,7 +6,7 @@
 
 use duractor_journal::Timestamp;
 
-use super::{Halt, Rules, StateMachine, window::DedupWindow};
+use super::{Halt, Rules, StateMachine};
 use crate::{
     entity::{
         backlog::BacklogGuard,
@@ -26,7 +26,6 @@ const SIDE_EFFECTS_PER_COMMAND: usize = 4;
 pub(super) struct Warnings {
     outbox: Throttle,
     senders: Throttle,
-    request_ids: Throttle,
     side_effects: Throttle,
 }
 
@@ -69,26 +68,6 @@ impl StateMachine {
         if rules.warnings.side_effects.allows(self.context.now) {
             tracing::warn!(%entity, running = waiting, "the entity runs too many side effects and \
                 rejects commands that would start more; use an activity, or raise `mailbox`");
-        }
-        Err(Halt::Refuse(AskError::Busy { entity, waiting }))
-    }
-
-    /// Rejects a command whose request id does not fit in this window. Evicting another id early
-    /// would let that request take effect twice.
-    pub(super) fn check_window(
-        &self,
-        rules: &Rules,
-        now: Timestamp,
-        window: &DedupWindow,
-    ) -> Result<(), Halt> {
-        if !window.is_full(&rules.settings) {
-            return Ok(());
-        }
-        let entity = self.context.entity.clone();
-        let waiting = window.len();
-        if rules.warnings.request_ids.allows(now) {
-            tracing::warn!(%entity, ids = waiting, "the entity remembers too many request ids and \
-                rejects new ones; raise `dedup_max_ids` or lower `dedup_min_age`");
         }
         Err(Halt::Refuse(AskError::Busy { entity, waiting }))
     }

@@ -8,7 +8,6 @@ use duractor_journal::{
 
 use super::{
     Halt, Outcome, PendingBatch, Rules, StateMachine, codec, crash, deletion, into_crash, reject,
-    window::{CompletedRequest, binding},
 };
 use crate::entity::{
     erased::Events,
@@ -23,6 +22,7 @@ impl StateMachine {
         rules: &Rules,
         now: Timestamp,
         envelope: &mut dyn Envelope,
+        id: Option<RequestId>,
     ) -> Result<Outcome, Halt> {
         self.context.now = now;
         self.context.request_id.clone_from(&envelope.options().request_id);
@@ -58,7 +58,7 @@ impl StateMachine {
         if !effect.after.timers.is_empty() && !is_accepted {
             self.check_timers(&effect.after.timers, rules.settings.timers)?;
         }
-        let mut wait = self.plan_wait(envelope, &mut effect)?;
+        let mut wait = self.plan_wait(envelope, id.as_ref(), &mut effect)?;
         // A stashed command has not been executed yet, and one that waits has no reply yet.
         let origin = envelope.options().origin.clone();
         let origin = origin.filter(|it| !(effect.stash || wait.begins && it.wants_reply()));
@@ -68,16 +68,22 @@ impl StateMachine {
         let kept = kept.collect::<Result<Vec<_>, _>>()?;
         if effect.events.is_empty() && kept.is_empty() && origin.is_none() && !deletes {
             envelope.settle(&*self.state);
-            if !effect.stash && !effect.changes_nothing() {
+            if effect.stash {
+                return Ok(Outcome::new(None, effect, None));
+            }
+            let acts = !effect.changes_nothing();
+            let id = id.filter(|_| acts || envelope.is_final(effect.veto));
+            if acts || id.is_some() {
                 envelope.prepare_reply().map_err(codec)?;
             }
-            if !effect.stash && !effect.after.is_empty() {
-                self.remember_unwritten(rules, now, envelope)?;
-            }
-            return Ok(Outcome::new(None, effect, None));
-        }
-        if !effect.stash && self.context.request_id.is_some() {
-            self.check_window(rules, now, &self.window)?;
+            let draft = match id {
+                Some(id) => {
+                    let request = Request { id, reply: envelope.encode_reply().map_err(codec)? };
+                    self.answer(rules, now, request)?
+                }
+                None => None,
+            };
+            return Ok(Outcome::new(draft, effect, None));
         }
         // The reply is not known yet and is added later.
         let done = origin.as_ref().map(|origin| origin.completion_event(None));
@@ -119,11 +125,13 @@ impl StateMachine {
         }
         let last = self.seq();
         let request = match self.waiting_request(rules, &wait, &encoded) {
-            None if !effect.stash && !wait.begins => self.request_of(rules, envelope, &encoded)?,
+            None if !effect.stash && !wait.begins => {
+                self.request_of(rules, id, envelope, &encoded)?
+            }
             request => request,
         };
-        if let Some(Request { id, reply }) = request.clone() {
-            self.window.insert(CompletedRequest { id, seq: last, at: now, reply }, &rules.settings);
+        if let Some(request) = request.clone() {
+            self.remember(rules, request, now);
         }
         let mut snapshot = stored.and_then(|state| self.image(rules, &state));
         if is_marked {
@@ -184,42 +192,19 @@ impl StateMachine {
         Ok((encoded, total))
     }
 
-    /// Returns the id under which the command that is being decided is remembered.
-    fn stored_request_id(&self, envelope: &dyn Envelope) -> Option<RequestId> {
-        let options = envelope.options();
-        let id = options.request_id.as_ref()?;
-        let digest = options.metadata.request_digest();
-        Some(digest.map_or_else(|| id.clone(), |digest| binding::bind(id, digest)))
-    }
-
     /// Returns the command's request id and reply, to be written with these events.
     fn request_of(
         &self,
         rules: &Rules,
+        id: Option<RequestId>,
         envelope: &dyn Envelope,
         events: &[NewEvent],
     ) -> Result<Option<Request>, Halt> {
-        let Some(id) = self.stored_request_id(envelope) else { return Ok(None) };
+        let Some(id) = id else { return Ok(None) };
         let reply = envelope.encode_reply().map_err(crash)?;
         let request = Request { id, reply };
         self.check_size(rules, Some(&request), events).map_err(into_crash)?;
         Ok(Some(request))
-    }
-
-    /// Records the reply to a command that wrote no events, for the life of this incarnation.
-    /// Otherwise a duplicate would repeat its side effects.
-    fn remember_unwritten(
-        &mut self,
-        rules: &Rules,
-        now: Timestamp,
-        envelope: &dyn Envelope,
-    ) -> Result<(), Halt> {
-        let Some(id) = self.stored_request_id(envelope) else { return Ok(()) };
-        self.check_window(rules, now, &self.unwritten)?;
-        let reply = envelope.encode_reply().map_err(codec)?;
-        let replied = CompletedRequest { id, seq: self.seq(), at: now, reply };
-        self.unwritten.insert(replied, &rules.settings);
-        Ok(())
     }
 
     /// Rejects a caller's command if it would result in too many timers.

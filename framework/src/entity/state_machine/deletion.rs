@@ -23,11 +23,11 @@ impl StateMachine {
 
     /// Returns whether the entity has events and is not deleted.
     fn exists(&self) -> bool {
-        self.seq() > Seq::ZERO && !self.is_deleted()
+        !self.context.is_unborn() && !self.is_deleted()
     }
 
     /// Returns whether the entity does not exist and has no work left, so that leaving memory loses
-    /// nothing. Only memory has the request ids of later commands with side effects.
+    /// nothing.
     pub(crate) fn may_retire(&self) -> bool {
         !self.exists()
             && self.meta.due().is_none()
@@ -68,7 +68,7 @@ impl StateMachine {
             .iter()
             .any(|it| matches!(it, SystemRequest::Deliver { .. } | SystemRequest::Call { .. }));
         // Any batch makes a new entity exist, even one that only delivers or receives a command.
-        let is_first = self.seq() == Seq::ZERO && (delivers || self.context.origin.is_some());
+        let is_first = self.context.is_unborn() && (delivers || self.context.origin.is_some());
         let marker = self.marker(rules, (effect.delete, creates || is_first), delivers)?;
         if deletes(marker.as_ref()) {
             effect.after.deleted = true;

@@ -12,7 +12,7 @@
 
 use bytes::Bytes;
 
-use super::window::{CompletedRequest, DedupWindow};
+use super::window::CompletedRequest;
 use crate::{
     codec::catalog::Generation,
     entity::{
@@ -31,7 +31,7 @@ const WITH_GENERATION: u8 = 3;
 pub(crate) fn encode(
     generation: Generation,
     state: &[u8],
-    window: &DedupWindow,
+    requests: &[CompletedRequest],
     meta: &SystemState,
 ) -> Result<Bytes, String> {
     let text = |error: postcard::Error| error.to_string();
@@ -41,7 +41,7 @@ pub(crate) fn encode(
         out.extend(generation.to_le_bytes());
     }
     out.push(if meta.is_empty() { PLAIN } else { WITH_META });
-    out = window.encode(out).map_err(text)?;
+    out = postcard::to_extend(requests, out).map_err(text)?;
     if !meta.is_empty() {
         let packed = meta.pack().map_err(|error| error.to_string())?;
         out = postcard::to_extend(&packed, out).map_err(text)?;
@@ -101,8 +101,8 @@ pub(crate) fn decode(
     settings: &EntitySettings,
     version: u16,
     bytes: &[u8],
-) -> Result<(BoxState, DedupWindow, SystemState), String> {
-    let Parts { requests: replied, system, state } = split(bytes)?;
+) -> Result<(BoxState, Vec<CompletedRequest>, SystemState), String> {
+    let Parts { requests, system, state } = split(bytes)?;
     let meta =
         SystemState::unpack(system).map_err(|e| format!("cannot decode the system state: {e}"))?;
     if version > settings.state_version {
@@ -115,14 +115,7 @@ pub(crate) fn decode(
         let upgraded = entity.upgrade_state(version, state);
         upgraded.ok_or_else(|| format!("`upgrade_state` does not support version {version}"))?
     };
-    Ok((state, window(replied, settings), meta))
-}
-
-/// Restores the deduplication window from an image's requests.
-pub(crate) fn window(requests: Vec<CompletedRequest>, settings: &EntitySettings) -> DedupWindow {
-    let mut window = DedupWindow::default();
-    requests.into_iter().for_each(|replied| window.restore(replied, settings));
-    window
+    Ok((state, requests, meta))
 }
 
 #[cfg(test)]
@@ -131,7 +124,7 @@ mod tests {
 
     #[test]
     fn format_3_is_stable() {
-        let image = encode(Some(0x0102), b"*", &DedupWindow::default(), &SystemState::default());
+        let image = encode(Some(0x0102), b"*", &[], &SystemState::default());
         let golden = b"\x03\x02\x01\0\0\0\0\0\0\x01\0*";
         assert_eq!(*image.unwrap(), *golden);
         let (generation, image) = generation(golden);

@@ -1,7 +1,9 @@
 //! Handling of an entity's system state while a command is decided.
 
 use bytes::Bytes;
-use duractor_journal::{EntityId, JournalError, NewEvent, Request, Timestamp, check::bytes_of};
+use duractor_journal::{
+    EntityId, JournalError, NewEvent, Request, Seq, Timestamp, check::bytes_of,
+};
 
 use super::{Halt, Rules, StateMachine, pipeline::ReplyKind, reject};
 use crate::{
@@ -186,11 +188,25 @@ impl StateMachine {
     ) -> usize {
         let bytes = written.payload.len();
         self.observe(rules, &written);
-        self.apply_marker(rules, &event, self.seq().next());
-        self.meta.inherit(&event, &written.metadata);
+        self.apply_reserved(rules, (event, &written), self.seq().next(), now);
         encoded.push(written);
-        self.meta.apply(event, now, &rules.settings);
         self.context.revision = self.seq().next();
         bytes
+    }
+
+    /// Applies a system event that is new or replayed, except that the revision stays.
+    pub(super) fn apply_reserved(
+        &mut self,
+        rules: &Rules,
+        (event, stored): (Reserved, &NewEvent),
+        seq: Seq,
+        at: Timestamp,
+    ) {
+        if matches!(event, Reserved::Answered {} | Reserved::Absent {}) {
+            return self.context.note_answer(seq);
+        }
+        self.apply_marker(rules, &event, seq);
+        self.meta.inherit(&event, &stored.metadata);
+        self.meta.apply(event, at, &rules.settings);
     }
 }

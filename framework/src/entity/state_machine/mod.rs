@@ -12,6 +12,7 @@ pub(crate) mod image;
 mod kept;
 mod multi_site;
 pub(crate) mod pipeline;
+pub(crate) mod requests;
 mod rollback;
 mod snapshot;
 mod stash;
@@ -28,11 +29,12 @@ use std::{
     ops::RangeInclusive,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
+    time::Duration,
 };
 
 use bytes::Bytes;
 use duractor_journal::{
-    Backpressure, EntityId, JournalError, Limits, NewEvent, Request, Seq, Timestamp,
+    Backpressure, EntityId, JournalError, Limits, NewEvent, Request, RequestId, Seq, Timestamp,
 };
 use tokio::time::Instant;
 
@@ -40,14 +42,15 @@ pub(crate) use self::transact::{Offer, Undecided};
 use self::{
     capacity::{BacklogState, Warnings},
     pipeline::{PendingReply, Pipeline, Released, ReplyKind},
+    requests::Surroundings,
     stash::{DEFERRED, LOOKING_UP, Stash},
     timers::Timers,
     transact::TentativeCommand,
     waiting::Wait,
-    window::{CompletedRequest, DedupWindow, Remembered},
+    window::DedupWindow,
 };
 use crate::{
-    codec::{CodecError, command::is_unpreserved_reply},
+    codec::CodecError,
     entity::{
         backlog::Backlogs,
         context::Context,
@@ -74,6 +77,8 @@ pub(crate) struct Rules {
     pub(crate) call_key: Box<dyn Fn() -> CallKey + Send + Sync>,
     /// Returns this cluster as a writer of multi-site entities.
     pub(crate) replica: Box<dyn Fn() -> Replica + Send + Sync>,
+    /// Returns the node's part in remembering requests for this long.
+    pub(crate) surroundings: Box<dyn Fn(Duration) -> Surroundings + Send + Sync>,
     warnings: Warnings,
     /// The event names, interned once.
     names: Vec<(&'static str, Arc<str>)>,
@@ -93,6 +98,7 @@ impl Rules {
             backlogs,
             call_key: Box::new(CallKey::default),
             replica: Box::new(Replica::default),
+            surroundings: Box::new(|_| Surroundings::default()),
             warnings,
             names,
         }
@@ -110,9 +116,6 @@ pub(crate) struct StateMachine {
     /// The context passed to handlers. Its revision is that of the state.
     context: Context,
     window: DedupWindow,
-    /// Requests that wrote nothing but had side effects or timers. They are kept out of snapshots,
-    /// because a replay would not find them, and they do not displace written requests.
-    unwritten: DedupWindow,
     meta: SystemState,
     /// The command tentatively evaluated for a single-shard transaction.
     considering: Option<TentativeCommand>,
@@ -205,7 +208,6 @@ impl StateMachine {
             state,
             context,
             window,
-            unwritten: DedupWindow::default(),
             meta,
             considering: None,
             pipeline: Pipeline::new(),
@@ -256,9 +258,7 @@ impl StateMachine {
     ) {
         self.observe(rules, stored);
         for event in events {
-            self.apply_marker(rules, &event, seq);
-            self.meta.inherit(&event, &stored.metadata);
-            self.meta.apply(event, at, &rules.settings);
+            self.apply_reserved(rules, (event, stored), seq, at);
         }
         self.context.revision = seq;
     }
@@ -271,11 +271,6 @@ impl StateMachine {
     /// Returns the entity's system state, including uncommitted changes.
     pub(crate) fn meta(&self) -> &SystemState {
         &self.meta
-    }
-
-    /// Restores the request of a stored batch to the deduplication window during recovery.
-    pub(crate) fn replay_request(&mut self, replied: CompletedRequest, settings: &EntitySettings) {
-        self.window.insert(replied, settings);
     }
 
     pub(crate) fn pipeline(&mut self) -> &mut Pipeline {
@@ -315,14 +310,10 @@ impl StateMachine {
     }
 
     /// Returns the next reply that is ready to send.
-    pub(crate) fn release(&mut self) -> Option<Released> {
+    pub(crate) fn release(&mut self, rules: &Rules) -> Option<Released> {
         let released = self.pipeline.pop()?;
-        if released.error.is_some()
-            && !released.held.after.is_empty()
-            && let Some(envelope) = &released.held.envelope
-            && let Some(id) = &envelope.options().request_id
-        {
-            self.unwritten.forget(id);
+        if released.error.is_none() && self.window.has_recent() {
+            self.window.committed(released.held.until, rules.bounds().recent);
         }
         Some(released)
     }
@@ -360,7 +351,8 @@ impl StateMachine {
 
     /// Takes the deferred snapshot, if any. There may be no further event to trigger it.
     pub(crate) fn take_deferred_snapshot(&mut self, rules: &Rules) {
-        if mem::take(&mut self.snapshot_deferred)
+        if (mem::take(&mut self.snapshot_deferred)
+            || !self.saving && self.has_released_events(rules))
             && let Some(image) = self.snapshot(rules)
         {
             self.hold(ReplyKind::Repeat, None, ErasedEffect::default(), Some(image));
@@ -370,7 +362,6 @@ impl StateMachine {
     /// Takes the snapshot that became due among the replayed events, if any. The entity may never
     /// be written to again, and every recovery would then repeat the replay.
     pub(crate) fn take_snapshot_after_replay(&mut self, rules: &Rules, now: Timestamp) {
-        self.window.expire(now, &rules.settings);
         self.meta.expire_replies(now);
         self.snapshot_deferred |= self.wants_snapshot(&rules.settings, 0);
         self.take_deferred_snapshot(rules);
@@ -431,23 +422,23 @@ impl StateMachine {
         mut envelope: BoxEnvelope,
     ) -> (Decision, VecDeque<BoxEnvelope>) {
         let mut unstashed = VecDeque::new();
-        self.window.expire(now, &rules.settings);
-        self.unwritten.expire(now, &rules.settings);
         self.meta.expire_replies(now);
+        let id = rules.stored_id(&mut *envelope);
         if envelope.is_step() {
-            return (self.step(rules, now, envelope), self.take_unstashed());
+            return (self.step(rules, now, envelope, id), self.take_unstashed());
         }
         if let Some(number) = self.awaited_call(&*envelope) {
-            return (self.join_call(number, envelope), unstashed);
+            return (self.join_call(number, envelope, id.as_ref()), unstashed);
         }
-        if let Some(what) = self.reply_without_handler(rules, now, &mut envelope) {
+        if let Some(what) = self.reply_without_handler(rules, &mut envelope, id.as_ref()) {
             return (self.reply(what, envelope), unstashed);
         }
         if self.must_defer(&*envelope) {
             return (self.defer(envelope), unstashed);
         }
         let lease_read = envelope.options().lease_read && !self.lacks_lease;
-        let decided = catch_unwind(AssertUnwindSafe(|| self.decide(rules, now, envelope.as_mut())));
+        let decide = || self.decide(rules, now, envelope.as_mut(), id);
+        let decided = catch_unwind(AssertUnwindSafe(decide));
         let decision = match decided {
             Err(panic) => Decision::Crashed(envelope, panic_text(panic.as_ref())),
             Ok(Err(halt)) => self.halt(envelope, halt),
@@ -479,34 +470,15 @@ impl StateMachine {
     fn reply_without_handler(
         &self,
         rules: &Rules,
-        now: Timestamp,
         envelope: &mut BoxEnvelope,
+        id: Option<&RequestId>,
     ) -> Option<ReplyKind> {
         if envelope.is_wake() {
             return Some(ReplyKind::Repeat);
         }
-        let options = envelope.options();
-        if let Some(id) = &options.request_id {
-            let digest = options.metadata.request_digest();
-            let find = |window: &DedupWindow| {
-                let reply = window.find(id, now, &rules.settings)?;
-                Some((reply, digest.is_some_and(|digest| window.has_other_digest(id, digest))))
-            };
-            let written = find(&self.window).map(|reply| (reply, ReplyKind::Repeat));
-            let replied = written.or_else(|| Some((find(&self.unwritten)?, ReplyKind::Read)));
-            if let Some(((reply, is_reused), what)) = replied {
-                match reply {
-                    _ if is_reused => envelope.reject(reused_id(envelope.name())),
-                    Remembered::Reply(reply) if !is_unpreserved_reply(envelope.name(), &reply) => {
-                        envelope.recall(&reply);
-                    }
-                    _ => {
-                        let entity = self.context.entity.clone();
-                        envelope.reject(AskError::AlreadyExecuted { entity });
-                    }
-                }
-                return Some(what);
-            }
+        if let Some(earlier) = self.earlier_request(rules, &**envelope, id) {
+            self.repeat(&mut **envelope, earlier);
+            return Some(ReplyKind::Repeat);
         }
         let known = self.reply_if_duplicate(envelope);
         if known.is_some() {
@@ -524,9 +496,10 @@ impl StateMachine {
     /// was rejected.
     fn reject_revision_mismatch(&self, envelope: &mut dyn Envelope) -> bool {
         let actual = self.seq();
-        let wanted = envelope.options().expected_revision.filter(|wanted| *wanted != actual);
+        let current = self.context.last_change()..=actual;
+        let wanted = envelope.options().expected_revision.filter(|it| !current.contains(it));
         let Some(expected) = wanted else { return false };
-        envelope.reject(AskError::RevisionMismatch { expected, actual });
+        envelope.reject(AskError::RevisionMismatch { expected, actual: self.context.revision() });
         true
     }
 
@@ -557,7 +530,8 @@ impl StateMachine {
         let since = self.seq().0 + ahead as u64 - self.snapshot_at.0;
         !self.saving
             && settings.snapshot_every.is_some_and(|n| since >= n)
-            && since >= self.window.snapshot_interval(settings)
+            // A snapshot would make an entity exist that has only answered requests.
+&& (ahead > 0 || !self.context.is_unborn())
     }
 
     fn limit(&self, what: &'static str, limit: usize) -> Halt {
@@ -596,12 +570,6 @@ enum Halt {
     Refuse(AskError),
     /// The state was changed, but the events that changed it cannot be written.
     Crash(String),
-}
-
-/// Returns the error for a command whose request id belongs to another request.
-fn reused_id(command: &str) -> AskError {
-    let (expected, found) = (format!("{command:?}"), "a request with other contents".to_owned());
-    AskError::RequestIdReused(CodecError::OtherReply { expected, found })
 }
 
 fn crash(error: impl ToString) -> Halt {

@@ -21,7 +21,6 @@ impl StateMachine {
     /// Takes over what exists only in memory from the state machine that this one replaces.
     pub(crate) fn succeed(&mut self, failed: &mut Self) {
         mem::swap(&mut self.stash, &mut failed.stash);
-        mem::swap(&mut self.unwritten, &mut failed.unwritten);
         mem::swap(&mut self.backlog, &mut failed.backlog);
         mem::swap(&mut self.timers, &mut failed.timers);
         self.saving = failed.saving;

@@ -22,7 +22,7 @@ impl StateMachine {
     /// Returns an image of only the state, without requests or system state.
     pub(crate) fn bare_image(&self, rules: &Rules) -> Result<Bytes, String> {
         let generation = rules.generations.get(&rules.settings.state_version).copied();
-        image::encode(generation, &self.state.encode()?, &Default::default(), &Default::default())
+        image::encode(generation, &self.state.encode()?, &[], &Default::default())
     }
 
     /// Takes a snapshot, or logs why that is impossible.
@@ -60,7 +60,8 @@ impl StateMachine {
     pub(super) fn image(&mut self, rules: &Rules, state: &[u8]) -> Option<Bytes> {
         self.snapshot_at = self.seq();
         let generation = rules.generations.get(&rules.settings.state_version).copied();
-        let image = image::encode(generation, state, &self.window, &self.meta);
+        let image =
+            image::encode(generation, state, &self.window.store(&rules.bounds()), &self.meta);
         image.map_or_else(|reason| self.skip_snapshot(&reason), Some)
     }
 

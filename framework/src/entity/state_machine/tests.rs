@@ -3,7 +3,7 @@
 use duractor_journal::{CommitStatus, RequestId, ShardId, check::bytes_of};
 use tokio::sync::oneshot;
 
-use super::*;
+use super::{window::CompletedRequest, *};
 use crate::{
     codec::{CodecError, Schema, command::Command, event::Event},
     entity::{
@@ -150,7 +150,7 @@ impl Harness {
     /// Sends all ready replies and returns their number.
     fn release(&mut self) -> usize {
         let mut released = 0;
-        while let Some(Released { held, error }) = self.core.release() {
+        while let Some(Released { held, error }) = self.core.release(&self.rules) {
             let mut envelope = held.envelope.unwrap();
             error.into_iter().for_each(|error| envelope.reject(error));
             envelope.send();
@@ -168,7 +168,7 @@ fn decode_image(
     settings: &EntitySettings,
     version: u16,
     bytes: &[u8],
-) -> Result<(u64, DedupWindow, SystemState), String> {
+) -> Result<(u64, Vec<CompletedRequest>, SystemState), String> {
     let (state, window, meta) = image::decode(&*erase(Arc::new(Sum)), settings, version, bytes)?;
     Ok((*state.typed::<Sum>(), window, meta))
 }
@@ -366,7 +366,7 @@ fn snapshot_excludes_later_speculative_events() {
     for seq in 1..=3 {
         harness.core.resolve(Seq(seq), Ok(()));
     }
-    let released = std::iter::from_fn(|| harness.core.release());
+    let released = std::iter::from_fn(|| harness.core.release(&harness.rules));
     let images: Vec<_> = released.map(|it| it.held.snapshot).collect();
     let Some(image) = &images[1] else { panic!("expected a snapshot after the second event") };
     assert!(images[0].is_none() && images[2].is_none());
@@ -380,14 +380,10 @@ fn snapshot_excludes_later_speculative_events() {
 #[test]
 fn snapshot_decodes_completely_or_not_at_all() {
     let settings = EntitySettings::default();
-    let mut window = DedupWindow::default();
-    let replied = completed(b"reply");
-    window.insert(replied.clone(), &settings);
+    let window = [completed(b"reply")];
     let image = image::encode(None, &[0xac, 0x02], &window, &SystemState::default()).unwrap();
     let (state, kept, _) = decode_image(&settings, 1, &image).unwrap();
-    let kept: Vec<CompletedRequest> =
-        postcard::from_bytes(&kept.encode(Vec::new()).unwrap()).unwrap();
-    assert_eq!((state, kept), (300, vec![replied]));
+    assert_eq!((state, kept), (300, window.to_vec()));
     for cut in 0..image.len() {
         assert!(decode_image(&settings, 1, &image[..cut]).is_err(), "truncated at {cut}");
     }
@@ -401,9 +397,7 @@ fn snapshot_decodes_completely_or_not_at_all() {
 /// This format is on users' disks, so never change the expected bytes.
 #[test]
 fn snapshot_encoding_is_stable() {
-    let settings = EntitySettings::default();
-    let mut window = DedupWindow::default();
-    window.insert(completed(&[9]), &settings);
+    let window = [completed(&[9])];
     let image = image::encode(None, &[0xac, 0x02], &window, &SystemState::default()).unwrap();
     assert_eq!(&image[..], [1, 1, 1, b'r', 5, 7, 1, 9, 0xac, 0x02]);
 }

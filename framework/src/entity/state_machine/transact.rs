@@ -17,15 +17,13 @@ use std::{
 };
 
 use bytes::Bytes;
-use duractor_journal::{AppendBatch, NewEvent, Request, Term, Timestamp, check::check_batch};
+use duractor_journal::{
+    AppendBatch, NewEvent, Request, RequestId, Term, Timestamp, check::check_batch,
+};
 
 use super::{
-    Decision, Halt, PendingBatch, Rules, StateMachine, codec, crash,
-    deletion::deletes,
-    kept::Written,
-    pipeline::ReplyKind,
-    reject,
-    window::{CompletedRequest, Remembered},
+    Decision, Halt, PendingBatch, Rules, StateMachine, codec, crash, deletion::deletes,
+    kept::Written, pipeline::ReplyKind, reject,
 };
 use crate::{
     codec::{CodecError, event::Event},
@@ -33,6 +31,7 @@ use crate::{
         erased::{BoxState, Events},
         erased_effect::{BoxEnvelope, ErasedEffect, Step, panic_text},
         error::AskError,
+        request::is_veto,
         system_state::{Reserved, StoredEvent, deletion::DELETED},
         txn::{Decide, Prepare, Promise, ReadySender, Settled, Stopped, TxId},
         txn_envelope::set_reply,
@@ -101,10 +100,30 @@ impl StateMachine {
         rules: &Rules,
         now: Timestamp,
         mut envelope: BoxEnvelope,
+        id: Option<RequestId>,
     ) -> Decision {
-        match envelope.take_step() {
+        // A veto is stored with a digest even if the id has none, and the command is gone by then.
+        if id.is_some() {
+            envelope.fields();
+        }
+        let earlier = self.earlier_request(rules, &*envelope, id.as_ref());
+        let step = envelope.take_step();
+        match earlier {
+            Some(Err(error)) => return self.reject(envelope, error),
+            Some(Ok(earlier)) if is_veto(&earlier.id) => {
+                return self.stop(envelope, Stopped::Vetoed(earlier.reply));
+            }
+            // The transaction was committed in one log entry. An empty reply is no longer known.
+            Some(Ok(earlier)) if matches!(step, Some(Step::Consider { .. })) => {
+                let promise = Promise::Prepared { number: 0, reply: earlier.reply };
+                set_reply::<Prepare>(&mut envelope, &promise);
+                return self.reply(ReplyKind::Repeat, envelope);
+            }
+            _ => {}
+        }
+        match step {
             Some(Step::Consider { command, ready }) => {
-                self.consider(rules, now, envelope, (command, ready))
+                self.consider(rules, now, (envelope, id), (command, ready))
             }
             Some(Step::Prepare { tx, command, patience_ms }) => {
                 self.prepare(rules, now, envelope, (tx, command, patience_ms))
@@ -122,43 +141,23 @@ impl StateMachine {
         &mut self,
         rules: &Rules,
         now: Timestamp,
-        mut envelope: BoxEnvelope,
+        (envelope, id): (BoxEnvelope, Option<RequestId>),
         (mut command, ready): (BoxEnvelope, ReadySender),
     ) -> Decision {
-        if let Some(id) = &envelope.options().request_id
-            && let Some(replied) = self.window.find(id, now, &rules.settings)
-        {
-            // The transaction was committed, because only committed ones enter the window.
-            let reply = match replied {
-                Remembered::Reply(reply) => reply,
-                // The caller learns that the transaction committed, without this entity's reply.
-                Remembered::Executed => Bytes::new(),
-            };
-            set_reply::<Prepare>(&mut envelope, &Promise::Prepared { number: 0, reply });
-            return self.reply(ReplyKind::Repeat, envelope);
-        }
         if self.is_held() || self.meta.exclusive_call().is_some() {
-            let id = envelope.options().request_id.as_ref();
             let considered = self.considering.as_ref().and_then(|it| it.request.as_ref());
-            let same = considered.is_some_and(|request| Some(&request.id) == id);
+            let same = considered.is_some_and(|request| Some(&request.id) == id.as_ref());
             return self.stop(envelope, if same { Stopped::UnderWay } else { Stopped::Conflict });
         }
         let proposed = self.propose(rules, now, &mut command);
         let (events, deletion, encoded, reply) = match proposed {
             Err(halt) => return self.halt(envelope, halt),
-            Ok(Proposal::Veto(reply)) => return self.stop(envelope, Stopped::Vetoed(reply)),
+            Ok(Proposal::Veto(reply)) => return self.veto(rules, now, envelope, (command, reply)),
             Ok(Proposal::Events { events, deletion, encoded, reply }) => {
                 (events, deletion, encoded, reply)
             }
         };
-        let request_id = envelope.options().request_id.clone();
-        if request_id.is_some()
-            && !encoded.is_empty()
-            && let Err(halt) = self.check_window(rules, now, &self.window)
-        {
-            return self.halt(envelope, halt);
-        }
-        let request = request_id.map(|id| Request { id, reply: reply.clone() });
+        let request = id.map(|id| Request { id, reply: reply.clone() });
         let expected = self.seq();
         let last = expected.plus(encoded.len() as u64);
         let draft = PendingBatch::new(expected, last, now, encoded);
@@ -188,9 +187,8 @@ impl StateMachine {
                     last.is_none_or(|last| last == self.seq()),
                     "the batch was committed at the expected sequence number"
                 );
-                if let (true, Some(Request { id, reply })) = (wrote, request) {
-                    let replied = CompletedRequest { id, seq: self.seq(), at, reply };
-                    self.window.insert(replied, &rules.settings);
+                if let Some(request) = request.filter(|_| wrote) {
+                    self.remember(rules, request, at);
                 }
                 let snapshot = if wanted { self.snapshot(rules) } else { None };
                 set_reply::<Prepare>(&mut envelope, &Promise::Prepared { number: 0, reply });
@@ -237,7 +235,7 @@ impl StateMachine {
         let proposed = self.propose(rules, now, &mut command);
         let (encoded, reply) = match proposed {
             Err(halt) => return self.halt(envelope, halt),
-            Ok(Proposal::Veto(reply)) => return self.stop(envelope, Stopped::Vetoed(reply)),
+            Ok(Proposal::Veto(reply)) => return self.veto(rules, now, envelope, (command, reply)),
             Ok(Proposal::Events { encoded, reply, .. }) => (encoded, reply),
         };
         let number = self.meta.last_held() + 1;
@@ -444,6 +442,34 @@ impl StateMachine {
             events: events.iter().cloned().chain([decided]).collect(),
         };
         check_batch(&batch, &rules.limits).map_err(reject)
+    }
+
+    /// Replies with a veto, which is final if the transaction has a request id.
+    fn veto(
+        &mut self,
+        rules: &Rules,
+        now: Timestamp,
+        mut envelope: BoxEnvelope,
+        (mut command, reply): (BoxEnvelope, Bytes),
+    ) -> Decision {
+        // An older release would take the record for that of a commit.
+        let id = envelope.options().request_id.as_ref().filter(|_| !rules.bounds().stores_recent);
+        let request = id
+            .zip(command.fields())
+            .map(|(id, fields)| Request { id: id.bind(&fields.vetoed()), reply: reply.clone() });
+        match request
+            .map(|request| self.answer(rules, now, request))
+            .transpose()
+            .map(Option::flatten)
+        {
+            Err(halt) => self.halt(envelope, halt),
+            Ok(None) => self.stop(envelope, Stopped::Vetoed(reply)),
+            Ok(Some((draft, bytes))) => {
+                set_reply::<Prepare>(&mut envelope, &Promise::Stopped(Stopped::Vetoed(reply)));
+                self.reply(ReplyKind::Write(bytes), envelope);
+                Decision::Submit(draft)
+            }
+        }
     }
 
     fn stop(&mut self, mut envelope: BoxEnvelope, reason: Stopped) -> Decision {

@@ -8,16 +8,15 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use duractor_journal::{CommitStatus, EntityId, NewEvent, Request, Timestamp};
+use duractor_journal::{CommitStatus, EntityId, NewEvent, Request, RequestId, Timestamp};
 use futures_util::future::BoxFuture;
 
 use super::{
     Decision, Halt, Rules, StateMachine,
     kept::Written,
     pipeline::ReplyKind,
-    reused_id,
+    requests::reused_id,
     stash::{DEFERRED, LOOKING_UP, rank_of_call},
-    window::binding,
 };
 use crate::{
     codec::CodecError,
@@ -26,6 +25,7 @@ use crate::{
         erased::{DynEntity, DynState},
         erased_effect::{BoxEnvelope, Envelope, ErasedEffect, Options, Sent},
         error::AskError,
+        request::{Fields, differs},
         system_state::{
             DedupResult, Origin, Reserved,
             activities::{Sender, Waiter},
@@ -97,6 +97,7 @@ impl StateMachine {
     pub(super) fn plan_wait(
         &self,
         envelope: &dyn Envelope,
+        id: Option<&RequestId>,
         effect: &mut ErasedEffect,
     ) -> Result<Wait, Halt> {
         let options = envelope.options();
@@ -122,7 +123,7 @@ impl StateMachine {
         (waiter.sender, waiter.digest) = match &wait.ends {
             Some((_, earlier)) => (earlier.sender.clone(), earlier.digest.clone()),
             None if !options.wants_reply() => (None, None),
-            None => (sender(options), options.metadata.request_digest().map(str::to_owned)),
+            None => (sender(options), id.and_then(RequestId::digest).map(str::to_owned)),
         };
         waiter.metadata.clone_from(self.context.metadata.entries());
         Ok(Wait { begins: true, ..wait })
@@ -154,11 +155,15 @@ impl StateMachine {
     }
 
     /// Lets a retry wait for the call of an earlier attempt.
-    pub(super) fn join_call(&mut self, number: u64, envelope: BoxEnvelope) -> Decision {
-        let digest = envelope.options().metadata.request_digest();
+    pub(super) fn join_call(
+        &mut self,
+        number: u64,
+        envelope: BoxEnvelope,
+        id: Option<&RequestId>,
+    ) -> Decision {
         let is_other = |waiter: &Waiter| {
             waiter.command != envelope.name()
-                || digest.zip(waiter.digest.as_deref()).is_some_and(|(new, old)| new != old)
+                || differs(waiter.digest.as_deref(), id.and_then(RequestId::digest))
         };
         if self.meta.calls().get(&number).and_then(|it| it.waiter.as_deref()).is_some_and(is_other)
         {
@@ -198,7 +203,7 @@ impl StateMachine {
         let Waiter { sender: Some(Sender::Request(id)), digest, .. } = wait.answered()? else {
             return None;
         };
-        let id = digest.as_ref().map_or_else(|| id.clone(), |digest| binding::bind(id, digest));
+        let id = digest.as_ref().map_or_else(|| id.clone(), |digest| id.bind(digest));
         let request = Request { id, reply: wait.reply().unwrap_or_default() };
         let fits = self.check_size(rules, Some(&request), events).is_ok();
         Some(if fits { request } else { Request { reply: Bytes::new(), ..request } })
@@ -290,6 +295,10 @@ impl Envelope for Waiting {
 
     fn is_waiting(&self) -> bool {
         true
+    }
+
+    fn fields(&mut self) -> Option<Fields> {
+        self.command.fields()
     }
 
     fn handle(&mut self, _: &dyn DynEntity, _: &dyn DynState, _: &Context) -> ErasedEffect {

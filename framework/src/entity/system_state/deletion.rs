@@ -13,15 +13,18 @@ pub(crate) const DELETED: &str = "duractor.deleted";
 /// The stored name of [`Reserved::StillDeleted`](super::Reserved::StillDeleted).
 const STILL_DELETED: &str = "duractor.still-deleted";
 
+/// The stored name of [`Reserved::Absent`](super::Reserved::Absent).
+const ABSENT: &str = "duractor.absent";
+
 /// Returns whether a record deletes its entity.
 #[must_use]
 pub fn is_deletion(record: &EventRecord) -> bool {
     &*record.event.name == DELETED
 }
 
-/// Returns whether an entity whose newest event has this name is deleted.
+/// Returns whether an entity whose newest event has this name is deleted, or has never existed.
 pub(crate) fn is_marker(name: &str) -> bool {
-    name == DELETED || name == STILL_DELETED
+    name == DELETED || name == STILL_DELETED || name == ABSENT
 }
 
 /// An entity's latest deletion. It is kept when the entity is created again.

@@ -138,6 +138,12 @@ pub(crate) enum Reserved {
     /// More calls were cancelled than a batch could have events. Their revisions follow `after`.
     #[event(name = "duractor.calls-cancelled")]
     CallsCancelled { numbers: Vec<u64>, after: u64 },
+    /// A command that wrote nothing else has its final reply, which is in this batch's request.
+    #[event(name = "duractor.answered")]
+    Answered {},
+    /// The same, for an entity that has never existed and still does not.
+    #[event(name = "duractor.absent")]
+    Absent {},
 }
 
 /// One component of the system state, as stored in a snapshot.
@@ -330,7 +336,7 @@ impl SystemState {
                 outbox.drop_outcomes();
                 activities.drop_results();
             }
-            Reserved::StillDeleted {} => {}
+            Reserved::StillDeleted {} | Reserved::Answered {} | Reserved::Absent {} => {}
             Reserved::Called { number, key, input } => activities.add(number, key, input, at),
             Reserved::CallFailed { number, attempt } => activities.failed(number, attempt),
             Reserved::CallChanged { number, revision, stop } => {

@@ -3,7 +3,7 @@
 //! These framework commands are routed to entities like user commands, under reserved names.
 
 use bytes::Bytes;
-use duractor_journal::EntityId;
+use duractor_journal::{EntityId, RequestId};
 use serde::{Deserialize, Serialize};
 
 use crate::Command;
@@ -22,6 +22,17 @@ pub(crate) struct Part {
 pub(crate) struct TxId {
     pub(crate) id: String,
     pub(crate) attempt: u64,
+}
+
+impl TxId {
+    /// The character that ends the coordinator's key in the id of a transaction that has no request
+    /// id. No key can contain it.
+    pub(crate) const SEPARATOR: char = '\t';
+
+    /// Returns the id under which the participants remember the transaction, if it has one.
+    pub(crate) fn request_id(&self) -> Option<RequestId> {
+        RequestId::new(&self.id).ok().filter(|_| !self.id.contains(Self::SEPARATOR))
+    }
 }
 
 /// Atomically executes commands whose entities are all on one shard. Sent to the first entity.

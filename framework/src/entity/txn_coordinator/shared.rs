@@ -26,8 +26,6 @@ use crate::{
     },
 };
 
-/// The character that ends the coordinator's key in a transaction's id. No key can contain it.
-pub(super) const SEPARATOR: char = '\t';
 const PREFIX: &str = "shared-";
 /// The time between sweeps, and the age at which a sweep hands out an open commit.
 const SWEEP_MS: u64 = 60_000;
@@ -40,7 +38,7 @@ pub(crate) fn shared_id(map: &ShardMap, shard: ShardId, generation: u64, random:
     let mut keys = (0_u64..).map(|n| format!("{PREFIX}{generation}-{n}"));
     let is_there =
         |key: &String| EntityId::new(COORDINATOR, key).is_ok_and(|id| map.of(&id) == shard);
-    format!("{}{SEPARATOR}{random:016x}", keys.find(is_there).unwrap_or_default())
+    format!("{}{}{random:016x}", keys.find(is_there).unwrap_or_default(), TxId::SEPARATOR)
 }
 
 /// Returns whether a coordinator is shared. Of the other keys, only those with a `/` can have the

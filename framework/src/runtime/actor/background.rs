@@ -215,8 +215,10 @@ impl Incarnation {
         self.forget_ended_failures();
         let Some(core) = &self.core else { return };
         let forget = forget && self.mailbox.kind.settings().remember;
-        let due = core.meta().due();
-        let used = core.meta().assigned_numbers() != AssignedNumbers::default();
+        let deletion = self.deletion_due();
+        let due = [core.meta().due(), deletion].into_iter().flatten().min();
+        let used =
+            deletion.is_some() || core.meta().assigned_numbers() != AssignedNumbers::default();
         let known =
             used || self.background_work.inner.as_ref().is_some_and(|it| it.entered.is_some());
         let (id, shard) = (&self.mailbox.id, self.mailbox.shard());
@@ -233,6 +235,12 @@ impl Incarnation {
         } else if known {
             scheduler.recheck(id, shard, Duration::ZERO);
         }
+    }
+
+    /// Returns when the entity can delete the events that it keeps only for their request ids.
+    pub(super) fn deletion_due(&self) -> Option<Timestamp> {
+        let delay = self.core.as_ref()?.deletion_delay(&self.mailbox.kind.rules)?;
+        Some(self.mailbox.kind.shared.env.clock.now().plus(delay))
     }
 
     /// Returns the time until the first of the running work items is retried, or 0 if unknown.

@@ -11,7 +11,10 @@ use super::replay;
 use crate::{
     codec::event::Event,
     entity::{
-        state_machine::{StateMachine, image, window::DedupWindow},
+        state_machine::{
+            StateMachine, image,
+            window::{DedupWindow, first_needed_event},
+        },
         system_state::{Reserved, SystemState},
     },
     runtime::mailbox::Mailbox,
@@ -22,7 +25,8 @@ use crate::{
 pub(super) fn decode(mailbox: &Mailbox, snapshot: &Snapshot) -> Option<Box<StateMachine>> {
     let parts = image::split(image::generation(&snapshot.state).1).ok()?;
     let meta = SystemState::unpack(parts.system).ok().filter(|it| it.is_deleted(snapshot.seq))?;
-    let window = image::window(parts.requests, mailbox.kind.settings());
+    let window =
+        DedupWindow::restore(&mailbox.id, parts.requests, mailbox.kind.settings().dedup_count);
     Some(initial(mailbox, snapshot.seq, (window, meta)))
 }
 
@@ -71,13 +75,17 @@ pub(super) async fn reclaimable(mailbox: &Mailbox, obsolete_to: Option<Seq>) -> 
     (head.deleted_to < to).then_some(to)
 }
 
-/// Returns up to where events can be deleted, which is at most `to`, if the snapshot's state refers
-/// to some of them. Later states refer only to the same or to newer events.
+/// Returns up to where events can be deleted, which is at most `to`, if the snapshot's requests or
+/// its state refer to some of them. Later snapshots refer only to the same or to newer events.
 pub(super) fn spare_needed(mailbox: &Mailbox, snapshot: &Snapshot, to: Seq) -> Option<Seq> {
+    let parts = image::split(image::generation(&snapshot.state).1).ok()?;
+    let to = match first_needed_event(&parts.requests) {
+        Some(first) => Some(to.min(Seq(first.0.saturating_sub(1)))).filter(|to| *to > Seq::ZERO)?,
+        None => to,
+    };
     let Some(first_needed) = mailbox.kind.rules.entity.first_needed_event() else {
         return Some(to);
     };
-    let parts = image::split(image::generation(&snapshot.state).1).ok()?;
     let meta = SystemState::unpack(parts.system).ok()?;
     let deletion = meta.last_deletion().filter(|_| meta.is_deleted(snapshot.seq));
     let first = deletion.map_or_else(|| first_needed(parts.state), |deletion| deletion.at);

@@ -28,6 +28,7 @@ mod replay;
 mod replica_state;
 mod rollback;
 mod running;
+mod search;
 mod snapshot;
 pub(crate) mod spans;
 mod stopping;
@@ -43,7 +44,7 @@ use futures_util::future::BoxFuture;
 use ractor::{Actor, ActorCell, ActorId, ActorProcessingErr, ActorRef};
 use tokio::{task::yield_now, time::Instant};
 
-use self::{background::BackgroundWork, timers::Alarm, txn_lock::DecisionWatcher};
+use self::{background::BackgroundWork, search::Search, timers::Alarm, txn_lock::DecisionWatcher};
 use crate::{
     entity::{erased_effect::BoxEnvelope, error::AskError, state_machine::StateMachine},
     runtime::{
@@ -77,6 +78,10 @@ struct Incarnation {
     unproven: bool,
     /// When the last rollback ended.
     rolled_back: Option<Instant>,
+    /// The search for a request id that the actor must wait for.
+    search: Option<Box<Search>>,
+    /// The command of the search that has just ended.
+    searched: Option<BoxEnvelope>,
 }
 
 /// Whether an incarnation accepts more commands. If not, it ends once its pipeline is empty.
@@ -140,9 +145,11 @@ impl EntityActor {
         };
         let running = resident.insert(running);
         match running.run()? {
-            turn @ (Turn::Unfinished | Turn::Failed) => {
+            turn @ (Turn::Unfinished | Turn::Failed | Turn::Searching) => {
                 if turn == Turn::Failed {
                     running.roll_back().await;
+                } else if turn == Turn::Searching {
+                    running.finish_search().await;
                 }
                 // The mailbox still considers the actor awake, so nothing else sends this.
                 myself.cast(Wake)?;
@@ -187,8 +194,13 @@ impl Resident for Incarnation {
         Box::pin(self.recover_again())
     }
 
+    fn finish_search(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(self.await_search())
+    }
+
     fn can_end_without_actor(&self) -> bool {
         self.has_never_had_work()
+            && self.deletion_due().is_none()
             && !self.needs_last_snapshot()
             && self.core.as_ref().is_some_and(|core| !core.is_saving())
     }
@@ -217,6 +229,8 @@ impl Incarnation {
             watch: None,
             unproven: true,
             rolled_back: None,
+            search: None,
+            searched: None,
         });
         incarnation.begin(actor).await?;
         Ok(incarnation)
@@ -354,7 +368,8 @@ impl Drop for Incarnation {
         self.wake_if_work_pending();
         let Some(mut core) = self.core.take() else { return };
         let lost = || AskError::Lost { entity: self.mailbox.id.clone() };
-        for envelope in core.take_stash() {
+        let searching = self.search.take().map(|it| it.command).or(self.searched.take());
+        for envelope in core.take_stash().into_iter().chain(searching) {
             self.mailbox.reject(envelope, AskError::ShuttingDown);
         }
         if let Some(envelope) = core.take_considered() {

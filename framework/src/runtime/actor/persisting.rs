@@ -106,7 +106,7 @@ impl Incarnation {
     /// Sends the replies that are ready.
     pub(super) fn release(&mut self) {
         while let Some(core) = &mut self.core
-            && let Some(Released { held, error }) = core.release()
+            && let Some(Released { held, error }) = core.release(&self.mailbox.kind.rules)
         {
             let PendingReply { until, envelope, mut after, passivate, snapshot, .. } = held;
             let passivate = passivate && error.is_none();

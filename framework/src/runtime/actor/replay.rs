@@ -6,7 +6,6 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use bytes::Bytes;
 use duractor_journal::{EventRecord, Head, JournalError, ReplayRange, Seq};
 use futures_util::StreamExt;
 
@@ -16,8 +15,7 @@ use crate::{
     entity::{
         erased_effect::panic_text,
         error::{AskError, has_stopped},
-        settings::EntitySettings,
-        state_machine::{Rules, StateMachine, window::CompletedRequest},
+        state_machine::{Rules, StateMachine},
         system_state::{Reserved, deletion::is_deletion, is_reserved},
     },
     runtime::{mailbox::Mailbox, watchdog::Activity},
@@ -83,7 +81,7 @@ fn take_or_skip(
     core.latest_time = core.latest_time.max(record.timestamp);
     if failed.is_some() && !is_reserved(&record.event.name) {
         core.skip(seq);
-        return take_request(core, record, &rules.settings);
+        return core.replay_request(rules, record);
     }
     let clears = failed.is_some() && is_deletion(&record);
     match take(core, record, rules) {
@@ -103,7 +101,6 @@ pub(super) fn take(
     rules: &Rules,
 ) -> Result<(), Halt> {
     let seq = record.seq;
-    let settings = &rules.settings;
     if seq != core.seq().next() {
         let reason = format!("event {} is missing: the next one is {seq}", core.seq().next());
         return Err(Halt::Quarantine(reason));
@@ -119,25 +116,13 @@ pub(super) fn take(
     }));
     let reason = match taken {
         Ok(Ok(())) => {
-            take_request(core, record, settings);
+            core.replay_request(rules, record);
             return Ok(());
         }
         Ok(Err::<(), crate::codec::CodecError>(error)) => error.to_string(),
         Err(panic) => format!("`apply` panicked: {}", panic_text(panic.as_ref())),
     };
     Err(Halt::Quarantine(format!("event {seq}: {reason}")))
-}
-
-/// Restores a record's request, if it has one, to the deduplication window.
-fn take_request(core: &mut StateMachine, record: EventRecord, settings: &EntitySettings) {
-    let Some(request) = record.request else { return };
-    let id = request.id;
-    let seq = record.seq;
-    let at = record.timestamp;
-    // Copy the reply, because it is a slice of the whole read buffer and would keep that buffer in
-    // memory.
-    let reply = Bytes::copy_from_slice(&request.reply);
-    core.replay_request(CompletedRequest { id, seq, at, reply }, settings);
 }
 
 /// Classifies a read error.
@@ -152,6 +137,7 @@ fn halt(error: JournalError) -> Halt {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use duractor_journal::{
         EntityId, Limits, NewEvent, Position, Request, RequestId, Term, Timestamp,
     };

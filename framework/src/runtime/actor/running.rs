@@ -42,6 +42,14 @@ impl Incarnation {
                 Work::Notices(notices) => self.resolve(notices),
                 Work::Command(envelope) => {
                     let Some(envelope) = self.command_of(envelope) else { continue };
+                    let Some(envelope) = self.search_for(envelope) else {
+                        self.release();
+                        if self.search.is_none() {
+                            continue;
+                        }
+                        self.confirm_reads();
+                        return Ok(Turn::Searching);
+                    };
                     if envelope.is_use() {
                         self.mailbox.usage.touch(shared.millis(now));
                     }
@@ -83,6 +91,19 @@ impl Incarnation {
     /// older than those in the mailbox.
     fn next_work(&mut self) -> Work {
         let admission = self.admission();
+        match self.searched.take() {
+            Some(command) if admission == Admission::Nothing && !command.is_step() => {
+                self.mailbox.put_back([command].into_iter());
+            }
+            Some(command) if admission == Admission::Nothing => {
+                self.mailbox.reject(
+                    command,
+                    AskError::unavailable(self.mailbox.shard(), "the entity is restarting"),
+                );
+            }
+            Some(command) => return Work::Command(command),
+            None => {}
+        }
         let may_begin = admission == Admission::All && !self.mailbox.is_suspending();
         let deferred = self.core.as_mut().filter(|_| may_begin).and_then(|it| it.next_deferred());
         deferred.map_or_else(|| self.mailbox.next(admission), Work::Command)

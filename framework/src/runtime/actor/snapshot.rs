@@ -12,7 +12,7 @@ use super::deletion;
 use crate::{
     entity::{
         erased_effect::panic_text,
-        state_machine::{StateMachine, image},
+        state_machine::{StateMachine, image, window::DedupWindow},
     },
     runtime::{mailbox::Mailbox, watchdog::Activity},
 };
@@ -61,7 +61,8 @@ fn decode_state(mailbox: &Mailbox, snapshot: &Snapshot) -> Result<Box<StateMachi
     }
     let decode = || image::decode(&*rules.entity, &rules.settings, version, image);
     let decoded = catch_unwind(AssertUnwindSafe(decode));
-    let (state, window, meta) = decoded.map_err(|panic| panic_text(panic.as_ref()))??;
+    let (state, requests, meta) = decoded.map_err(|panic| panic_text(panic.as_ref()))??;
+    let window = DedupWindow::restore(&mailbox.id, requests, rules.settings.dedup_count);
     Ok(Box::new(StateMachine::new(mailbox.id.clone(), state, snapshot.seq, (window, meta))))
 }
 

@@ -27,6 +27,9 @@ pub(crate) trait Resident: Send {
     /// Recovers the state again, after [`Turn::Failed`].
     fn roll_back(&mut self) -> BoxFuture<'_, ()>;
 
+    /// Waits for the journal, after [`Turn::Searching`].
+    fn finish_search(&mut self) -> BoxFuture<'_, ()>;
+
     /// Returns whether the incarnation can end without an actor.
     fn can_end_without_actor(&self) -> bool;
 
@@ -45,6 +48,8 @@ pub(crate) enum Turn {
     Idle,
     /// A command has failed, and nothing is in flight, so it can be rolled back.
     Failed,
+    /// The next command waits until the journal has searched for its request id.
+    Searching,
     Ended,
 }
 

@@ -35,7 +35,7 @@ use std::{
 };
 
 use dashmap::DashMap;
-use duractor_journal::{EntityId, JournalError, Seq, ShardId};
+use duractor_journal::{EntityId, JournalError, RequestId, Seq, ShardId};
 use parking_lot::{Mutex, MutexGuard};
 use ractor::ActorRef;
 use tokio::{sync::Notify, time::Instant};
@@ -53,7 +53,7 @@ use crate::{
         error::AskError,
         rejection::Rejection,
         settings::EntitySettings,
-        state_machine::Rules,
+        state_machine::{Rules, requests::Surroundings},
         system_state::{Origin, WorkItem, is_reserved},
         txn::Settled,
     },
@@ -245,6 +245,12 @@ impl EntityRegistry {
         });
         let node = shared.clone();
         rules.replica = Box::new(move || node.admission.replica(node.lineage.state().lineage));
+        let node = shared.clone();
+        rules.surroundings = Box::new(move |age| Surroundings {
+            now: node.clock_watch.earliest_now(&*node.env.clock, age),
+            finds_requests_quickly: node.journal.finds_requests_quickly(),
+            has_older_member: !node.has_level(10),
+        });
         if let Some(shapes) = shared.shapes.get() {
             rules.generations = shapes.state_generations(rules.entity.kind());
         }
@@ -479,6 +485,12 @@ impl Mailbox {
             inner.queue.shrink_to(IDLE_CAPACITY);
         }
         Work::Nothing
+    }
+
+    /// Returns the request ids among the next `count` commands.
+    pub(crate) fn next_request_ids(&self, count: usize) -> Vec<RequestId> {
+        let inner = self.lock();
+        inner.queue.iter().take(count).filter_map(|it| it.options().request_id.clone()).collect()
     }
 
     /// Delivers a notice to an incarnation. May be called from any thread.

@@ -190,7 +190,7 @@ impl Attempt {
     /// call can [continue](Self::checkpoint). This does not wait, and works on any thread.
     ///
     /// The newest checkpoint is stored when the attempt fails or is interrupted, and every 5 s while
-    /// it runs. After a crash, the next attempt therefore repeats up to 5 s of work. 
+    /// it runs. After a crash, the next attempt therefore repeats up to 5 s of work.
     ///
     /// # Errors
     ///

@@ -25,7 +25,7 @@ use crate::{
     codec::write_state,
     entity::{
         error::AskError,
-        state_machine::{image, window::DedupWindow},
+        state_machine::image,
         system_state::SystemState,
         txn_coordinator::{
             COORDINATOR, Coordinator, Decisions, REDACTED, Redact, shared::is_shared,
@@ -207,7 +207,7 @@ async fn trim(
 
 fn image_of(state: &[u8], meta: &SystemState) -> Result<Bytes, String> {
     // These entities have no request ids and no schema changes.
-    image::encode(None, state, &DedupWindow::default(), meta)
+    image::encode(None, state, &[], meta)
 }
 
 /// Saves a snapshot, deletes the events that precede it, and has the nodes purge them.

@@ -236,7 +236,8 @@ fn format(
         line.payload = shape.and_then(|shape| shape.fields_to_json(&item.bytes)).ok();
         line.payload_hex = Some(HEXLOWER.encode(&item.bytes));
         (line.tags, line.metadata) = (Some(&event.tags[..]), Some(&event.metadata));
-        line.request_id = event.request.as_ref().map(|(id, _)| id.as_str());
+        line.request_id =
+            event.request.as_ref().map(|(id, _)| crate::entity::request::exported(id));
         line.reply_hex = event.request.as_ref().map(|(_, reply)| HEXLOWER.encode(reply));
     } else {
         (line.seq, line.deleted_to) = (item.seq.plus(item.ahead).0, Some(item.seq.0));

@@ -11,12 +11,9 @@ use super::{
     model::{EventContents, EventInfo, StateInfo},
 };
 use crate::{
-    entity::{
-        state_machine::window::binding::unbound,
-        system_state::{
-            deletion::{DELETED, is_deletion},
-            is_reserved,
-        },
+    entity::system_state::{
+        deletion::{DELETED, is_deletion},
+        is_reserved,
     },
     runtime::actor::past::AsOf,
     services::{
@@ -193,7 +190,7 @@ fn found(record: EventRecord, schemas: Option<&StoredSchemas>) -> FoundEvent {
         is_system: &*event.name == DELETED,
         name: event.name.to_string(),
         version: event.schema_version,
-        request_id: request.map(|request| unbound(request.id)),
+        request_id: request.map(|request| request.id),
         payload_bytes: payload.len() as u64,
         contents: json.map(|json| EventContents { metadata, payload, json }),
     };

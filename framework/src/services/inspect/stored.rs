@@ -17,10 +17,7 @@ use crate::{
         error::AskError,
         pending_work::PendingDelivery,
         settings::EntitySettings,
-        state_machine::{
-            StateMachine, image,
-            window::{DedupWindow, binding::unbound},
-        },
+        state_machine::{StateMachine, image},
         system_state::{Reserved, SystemState, deletion::is_marker, is_reserved},
     },
     runtime::{
@@ -95,7 +92,7 @@ fn split(record: EventRecord, contents: bool) -> (EventHeader, Option<Bytes>) {
         timestamp,
         name: event.name.to_string(),
         version: event.schema_version,
-        request_id: request.map(|request| unbound(request.id)),
+        request_id: request.map(|request| request.id),
         payload_bytes: event.payload.len() as u64,
         metadata: if contents { event.metadata } else { Default::default() },
     };
@@ -156,9 +153,8 @@ fn encode(kind: &EntityRegistry, core: &StateMachine) -> Result<Image, String> {
 /// Removes the replies and the system state from a snapshot, because they can be large.
 fn without_extras(snapshot: Snapshot) -> Image {
     let (generation, whole) = image::generation(&snapshot.state);
-    let image = image::split(whole).and_then(|parts| {
-        image::encode(generation, parts.state, &DedupWindow::default(), &SystemState::default())
-    });
+    let image = image::split(whole)
+        .and_then(|parts| image::encode(generation, parts.state, &[], &SystemState::default()));
     (snapshot.seq, snapshot.schema_version, image.unwrap_or_else(|_| snapshot.state.clone()))
 }
 

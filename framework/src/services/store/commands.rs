@@ -12,6 +12,7 @@ use crate::{
     Command,
     codec::{
         CodecError,
+        digest::{Canonical, Failed},
         shape::layout::{Field, Fields, Layout, Style},
     },
 };
@@ -103,6 +104,14 @@ impl<T: Storable> Command for Write<T> {
 
     fn encode(&self) -> Result<Bytes, CodecError> {
         self.head.payload(self.value.as_ref().map(value::encode).transpose()?.as_deref())
+    }
+
+    fn request_fields(&self, out: &mut Canonical) -> Result<(), Failed> {
+        match self.head.action {
+            // Each attempt has an upload of its own.
+            Action::SaveLarge(manifest) => out.value(&(self.head.expected, manifest.bytes)),
+            action => out.value(&(action, self.head.expected, &self.value)),
+        }
     }
 
     fn decode(version: u16, payload: &[u8]) -> Result<Self, CodecError> {

@@ -118,11 +118,16 @@ impl<T: Storable> Handle<Get> for StoreEntity<T> {
             (None, _) => Content::Omitted,
         };
         let value = state.meta.version.map(|version| (version, content()));
-        Effect::reply(Found { revision: cx.revision().0, value })
+        Effect::reply(Found { revision: cx.revision.0, value })
     }
 }
 
 impl<T: Storable> Handle<Write<T>> for StoreEntity<T> {
+    fn is_final(reply: &Written) -> Option<bool> {
+        // The caller sends an incomplete write again, after its chunks.
+        Some(!matches!(reply, Written::Incomplete | Written::Checked))
+    }
+
     fn handle(&self, state: &KeyState<T>, write: Write<T>, cx: &Context) -> Effect<Self, Written> {
         let meta = &state.meta;
         let holds = match write.head.expected {
@@ -135,7 +140,7 @@ impl<T: Storable> Handle<Write<T>> for StoreEntity<T> {
         }
         // Revisions continue after a deletion, so a version is never used twice. An imported
         // version may be ahead of the revision.
-        let version = Version(cx.revision().0.max(meta.version.map_or(0, |it| it.0)) + 1);
+        let version = Version(cx.revision.0.max(meta.version.map_or(0, |it| it.0)) + 1);
         let event = match write.head.action {
             Action::Check => return Effect::reply(Written::Checked),
             Action::Delete if meta.version.is_none() => {
@@ -166,7 +171,7 @@ impl<T: Storable> Handle<PutChunk> for StoreEntity<T> {
         if is_committed || known.is_some_and(|known| known.received.contains(&index)) {
             return Effect::reply(());
         }
-        let seq = cx.revision().next().0;
+        let seq = cx.revision.next().0;
         let at = cx.now();
         let mut events = vec![ChunkEvent::Chunk { upload, index, seq, at, data }.into()];
         if known.is_some() {

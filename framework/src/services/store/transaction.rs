@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     entity::metadata::Metadata,
-    runtime::entity_ref::generate_request_id,
+    entity::request::generate_request_id,
     services::transaction::{ReplyKey, TransactionError, check_owner, remote::Plan},
 };
 
@@ -114,7 +114,10 @@ impl StoreTransaction {
             }
             try_join_all(transfers).await?;
             if plan.request_id.is_none() {
-                plan.request_id = generate_request_id(&*backend.env().entropy);
+                let id = generate_request_id(&*backend.env().entropy);
+                // The keys see only each attempt's deadline, and would forget the id too early.
+                let lasting = |id: RequestId| RequestId::new(&format!("long.{}", id.as_str())).ok();
+                plan.request_id = if timeout > MAX_BRIEF { id.and_then(lasting) } else { id };
             }
             let replies = backend.transact(plan).await.map_err(explain)?;
             let version = |key: &ReplyKey<WriteHead>| match replies.reply(key) {
@@ -125,6 +128,9 @@ impl StoreTransaction {
         })
     }
 }
+
+/// The longest timeout for which a generated request id suffices.
+const MAX_BRIEF: Duration = Duration::from_secs(60);
 
 /// Converts a veto into the error that the write would have had on its own.
 fn explain(error: TransactionError) -> StoreError {

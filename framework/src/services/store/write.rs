@@ -17,8 +17,8 @@ use super::{
 };
 use crate::{
     codec::{CodecError, command::Command},
+    entity::request::generate_request_id,
     entity::{erased_effect::Options, error::AskError, metadata::Metadata, system_state::Call},
-    runtime::entity_ref::generate_request_id,
 };
 
 /// How often a large value is uploaded if deletions of the key keep discarding it.

@@ -203,12 +203,12 @@ impl Transaction {
     /// If a transaction with the same ID and the same entities has already committed, the original
     /// replies are returned and nothing changes, even after a crash.
     ///
-    /// A cross-shard transaction is remembered permanently. A single-shard transaction is
-    /// remembered by its entities for as long as any other request
-    /// ([`EntitySettings::dedup_count`](crate::EntitySettings::dedup_count),
-    /// [`dedup_age`](crate::EntitySettings::dedup_age)). In the single-shard case, read-only
-    /// commands are evaluated again, and the duplicate is detected as long as one entity that wrote
-    /// events remembers it; the replies of the others may be lost.
+    /// A veto is final too. If a command's fields differ from those of the earlier run, the
+    /// transaction fails with [`AskError::RequestIdReused`].
+    ///
+    /// A committed cross-shard transaction is remembered permanently, and any other outcome for
+    /// [`dedup_age`](crate::EntitySettings::dedup_age). In the single-shard case, read-only commands
+    /// are evaluated again.
     ///
     /// An error describes all finished runs with this ID. A run that could not reach the entities
     /// or the coordinator therefore fails with [`TransactionError::OutcomeUnknown`]. Whatever the
@@ -400,7 +400,7 @@ fn admit(shared: &NodeContext, parts: &[Part]) -> Result<(), TransactionError> {
 fn transaction_key(id: &RequestId, parts: &[Part]) -> String {
     // Kinds and keys cannot contain line feeds.
     let entities: Vec<String> = parts.iter().map(|part| part.entity.to_string()).collect();
-    let name = format!("{}/{:032x}", id.as_str(), xxh3_128(entities.join("\n").as_bytes()));
+    let name = format!("{}/{:032x}", id.stored(), xxh3_128(entities.join("\n").as_bytes()));
     // The hash does not resist deliberate collisions, so each tenant has keys of its own. No other
     // key has this form.
     if let Some(tenant) = parts.first().and_then(|part| part.entity.tenant()) {

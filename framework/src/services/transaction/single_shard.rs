@@ -205,6 +205,7 @@ async fn recall(
         match await_vote(consider(shared, part, options), part, until).await {
             Vote::Repeat(remembered) => (*reply, has_committed) = (remembered, true),
             Vote::Ready(ready, _) => ready.settle.settle(Settled::Aborted),
+            Vote::Failed(error @ AskError::RequestIdReused(_)) => return Err(error),
             Vote::Failed(error) if !checked_duplicate(&error) => return Err(without_effect(error)),
             Vote::Stopped(_) | Vote::Failed(_) => {}
         }
@@ -277,6 +278,7 @@ pub(super) fn all_checked_duplicate(error: &TransactionError) -> bool {
 fn checked_duplicate(error: &AskError) -> bool {
     match error {
         AskError::Crashed { .. }
+        | AskError::RequestIdReused(_)
         | AskError::NotInTransaction { .. }
         | AskError::NotTogether { .. } => true,
         AskError::Codec(error) => matches!(error, CodecError::Encode { .. }),
@@ -296,7 +298,10 @@ async fn write(
     (may_repeat, deadline): (bool, Instant),
     failed_part: &FailedPart,
 ) -> Result<Together, AskError> {
-    let before = voted.iter().any(|voted| matches!(voted, Vote::Repeat(_)));
+    let is_reused = |voted: &Vote| matches!(voted, Vote::Failed(AskError::RequestIdReused(_)));
+    // What has committed under a reused id is another transaction.
+    let reused = voted.iter().position(is_reused);
+    let before = reused.is_none() && voted.iter().any(|voted| matches!(voted, Vote::Repeat(_)));
     // An error that leaves the outcome unknown takes precedence over a rejection.
     let (mut stopped, mut open) = (None, None);
     let mut readies = Vec::new();
@@ -325,6 +330,7 @@ async fn write(
             Vote::Stopped(reason) => {
                 stopped.get_or_insert((part, Ok(Together::Stopped { part, reason })));
             }
+            Vote::Failed(error) if reused == Some(place) => open = Some((part, Err(error))),
             Vote::Failed(error) if may_repeat && !checked_duplicate(&error) => {
                 open.get_or_insert((part, Err(without_effect(error))));
             }

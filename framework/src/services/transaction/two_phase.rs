@@ -43,8 +43,13 @@ use super::{
 };
 use crate::{
     entity::{
+        command_set::{RawCommand, door},
+        envelope::RemoteReply,
+        erased_effect::Options,
         error::AskError,
         metadata::Metadata,
+        request::differs,
+        state_machine::requests::reused_id,
         txn::{Decide, Part, Prepare, Promise, Stopped, TxId},
         txn_coordinator::{
             Commit, Inspect, Prepared, Verdict, coordinator,
@@ -99,24 +104,59 @@ pub(super) async fn run(
 ) -> Result<Vec<Bytes>, TransactionError> {
     let may_repeat = id.is_some();
     let tx = new_attempt(shared, &parts[0].entity, id);
+    let digests = if may_repeat { digests(shared, parts) } else { Vec::new() };
     if may_repeat && let Some(replies) = committed_replies(shared, parts, &tx, deadline).await? {
-        return Ok(replies);
+        return without_digests(replies, parts, &digests);
     }
     let until = deadline.min(Instant::now() + PREPARE_TIMEOUT);
     let done = match prepare(shared, parts, &tx, may_repeat, metadata, until).await {
-        Ok(promised) => commit(shared, parts, tx.clone(), promised, deadline).await,
+        Ok((numbers, mut replies)) => {
+            replies.extend(digests.iter().cloned());
+            commit(shared, parts, tx.clone(), (numbers, replies), deadline).await
+        }
         Err(error) => {
             abort(shared, parts, tx.clone());
             Err(error)
         }
     };
-    match done {
+    let replies = match done {
         // Another attempt with the same ID may have committed meanwhile. If that cannot be
         // determined, the failure of this attempt does not prove that the transaction failed.
         Err(error) if may_repeat => {
             committed_replies(shared, parts, &tx, deadline).await?.ok_or(error)
         }
         done => done,
+    };
+    without_digests(replies?, parts, &digests)
+}
+
+/// Returns the digest of each command. It is empty if this node cannot decode the command.
+fn digests(shared: &NodeContext, parts: &[Part]) -> Vec<Bytes> {
+    let digest = |part: &Part| {
+        let decode = door(&*shared.registry(part.entity.kind())?.rules.entity, &part.command)?;
+        let reply = RemoteReply::new(part.entity.clone(), drop);
+        let (version, payload) = (part.version, part.payload.clone());
+        let mut command =
+            decode(RawCommand { version, payload, options: Options::default(), reply })?;
+        Some(command.fields()?.text().into())
+    };
+    parts.iter().map(|part| digest(part).unwrap_or_default()).collect()
+}
+
+/// Returns the replies of the committed attempt, unless the digests that follow them show that it had
+/// other commands.
+fn without_digests(
+    mut replies: Vec<Bytes>,
+    parts: &[Part],
+    digests: &[Bytes],
+) -> Result<Vec<Bytes>, TransactionError> {
+    fn text(digest: &[u8]) -> Option<&str> {
+        str::from_utf8(digest).ok().filter(|it| !it.is_empty())
+    }
+    let earlier = replies.split_off(parts.len().min(replies.len()));
+    match earlier.iter().zip(digests).position(|(earlier, new)| differs(text(earlier), text(new))) {
+        Some(at) => Err(failed(&parts[at], reused_id(&parts[at].command))),
+        None => Ok(replies),
     }
 }
 

@@ -12,6 +12,7 @@ use crate::{
     codec::{
         CodecError, Decoder,
         command::ReplyUpcasts,
+        digest::{Canonical, Failed},
         shape::layout::{Fields, Layout, Style},
         unknown,
     },
@@ -31,6 +32,10 @@ impl<W: Workflow> Command for Start<W> {
 
     fn encode(&self) -> Result<Bytes, CodecError> {
         self.0.encode()
+    }
+
+    fn request_fields(&self, out: &mut Canonical) -> Result<(), Failed> {
+        self.0.request_fields(out)
     }
 
     fn decode(version: u16, payload: &[u8]) -> Result<Self, CodecError> {
@@ -56,6 +61,10 @@ impl<S: Command> Command for Signal<S> {
 
     fn encode(&self) -> Result<Bytes, CodecError> {
         self.0.encode()
+    }
+
+    fn request_fields(&self, out: &mut Canonical) -> Result<(), Failed> {
+        self.0.request_fields(out)
     }
 
     fn decode(version: u16, payload: &[u8]) -> Result<Self, CodecError> {

@@ -121,7 +121,7 @@ impl Flow {
     }
 
     /// Sets the value that callers read with [`progress`](crate::EntityRef::progress). `W` must be
-    /// the run's own workflow. This is not a step, so a later release may add or remove it. 
+    /// the run's own workflow. This is not a step, so a later release may add or remove it.
     pub fn set_progress<W: Progress>(&self, value: &W::Value) {
         if !self.execution.borrow().is_live {
             return;

@@ -19,6 +19,7 @@ use crate::{
     codec::{
         CodecError,
         command::{ReplyUpcasts, encode_reply},
+        digest::{Canonical, Failed},
         shape::layout::Layout,
     },
     entity::activity_result::Name,
@@ -60,6 +61,10 @@ impl<S: Command> Command for Update<S> {
 
     fn encode(&self) -> Result<Bytes, CodecError> {
         self.0.encode()
+    }
+
+    fn request_fields(&self, out: &mut Canonical) -> Result<(), Failed> {
+        self.0.request_fields(out)
     }
 
     fn decode(version: u16, payload: &[u8]) -> Result<Self, CodecError> {

@@ -307,7 +307,7 @@ impl Router {
             command: if pass_on { mark(command) } else { (*command).to_owned() },
             version: *version,
             timeout_ms: left.as_millis() as u64,
-            request_id: options.request_id.as_ref().map(|id| RequestId::as_str(id).to_owned()),
+            request_id: options.request_id.as_ref().map(|id| RequestId::stored(id).to_owned()),
             expected_revision: options.expected_revision.map(|revision| revision.0),
             payload: (*payload).clone(),
             lease_read: options.lease_read,

@@ -8,6 +8,7 @@ mod coordinators;
 mod growing;
 mod old_peers;
 mod pairs;
+mod requests;
 mod sources;
 mod split;
 mod trees;

@@ -15,8 +15,8 @@ use super::{
         Account, App, Counter, DEPOSITS, Deposit, INCREMENTS, Increment, Mode, SEGMENT_BYTES,
         SHARDS, StartWork, TIMEOUT, digest, request_id,
     },
-    archive, assert_has_sealed_and_active_files, coordinators, member_dir, pairs, shut_down,
-    sources, trees, until, waiters, work,
+    archive, assert_has_sealed_and_active_files, coordinators, member_dir, pairs, requests,
+    shut_down, sources, trees, until, waiters, work,
 };
 
 #[tokio::test]
@@ -38,6 +38,7 @@ async fn write_fixture() {
     save(format!("{prefix}-metadata.bin"), waiters::write_metadata).await;
     save(format!("{prefix}-trees.bin"), trees::write).await;
     save(format!("{prefix}-sources.bin"), sources::write).await;
+    save(format!("{prefix}-requests.bin"), requests::write).await;
 }
 
 /// Writes a fixture, unless its file has contents already.

@@ -258,6 +258,13 @@ impl EventRow {
     }
 }
 
+/// The result of a search among an entity's indexed requests.
+pub(crate) struct IndexedRequests {
+    /// The first and the last request that is indexed, if there is any.
+    pub(crate) covered: Option<(Seq, Seq)>,
+    pub(crate) found: Vec<Seq>,
+}
+
 /// One shard's part of a group commit.
 #[derive(Clone)]
 pub(crate) struct Commit {
@@ -315,6 +322,12 @@ pub(crate) trait Events {
 
     /// Returns an entity's events, even if they are deleted, until the budget is spent.
     fn events(&self, of: EntityId, after: Seq, to: Seq, budget: i64) -> Reply<'_, Vec<EventRow>>;
+
+    /// Searches an entity's indexed requests for fingerprints.
+    fn find_requests(&self, of: EntityId, fingerprints: Vec<u64>) -> Reply<'_, IndexedRequests>;
+
+    /// Adds the fingerprints of the requests in an entity's events to the index.
+    fn index_requests(&self, of: EntityId, requests: Vec<(Seq, u64)>) -> Reply<'_, ()>;
 
     /// Returns a shard's events until the budget is spent, and may skip those that do not match.
     /// Erased events are omitted, and so are deleted ones unless `with_deleted` is set.

@@ -16,7 +16,10 @@ use super::{
     tables::{Deletion, Entity, Tables, rows_of},
 };
 use crate::{
-    database::{Caller, Commit, DataKeyId, EventRow, Events, Listed, Reply, Rows, Seen, Span, Use},
+    database::{
+        Caller, Commit, DataKeyId, EventRow, Events, IndexedRequests, Listed, Reply, Rows, Seen,
+        Span, Use,
+    },
     row::{digest, end_of},
 };
 
@@ -118,6 +121,7 @@ impl Events for Connection {
                 let stream = rows_of(&tables.streams, &id, Seq::ZERO).take_while(|it| it.0 <= to);
                 for (seq, key) in stream.map(|(seq, key)| (seq, *key)).collect::<Vec<_>>() {
                     tables.streams.remove(&(id.clone(), seq));
+                    tables.requests.remove(&(id.clone(), seq));
                     tables.events.remove(&key);
                 }
                 tables.deletions.retain(|(of, seq), _| *of != id || *seq > to);
@@ -143,6 +147,22 @@ impl Events for Connection {
         self.read(Use::Read, move |tables, _| {
             let stream = rows_of(&tables.streams, &of, after.next()).take_while(|it| it.0 <= to);
             within(budget, stream.map(|(_, key)| &tables.events[key]))
+        })
+    }
+
+    fn find_requests(&self, of: EntityId, fingerprints: Vec<u64>) -> Reply<'_, IndexedRequests> {
+        self.read(Use::Read, move |tables, _| {
+            let rows = || rows_of(&tables.requests, &of, Seq::ZERO);
+            let covered = rows().next().zip(rows().next_back()).map(|(a, b)| (a.0, b.0));
+            let found = rows().filter(|(_, hash)| fingerprints.contains(hash));
+            IndexedRequests { covered, found: found.map(|(seq, _)| seq).collect() }
+        })
+    }
+
+    fn index_requests(&self, of: EntityId, requests: Vec<(Seq, u64)>) -> Reply<'_, ()> {
+        self.write(Use::Read, move |tables, _| {
+            let rows = requests.into_iter().map(|(seq, hash)| ((of.clone(), seq), hash));
+            tables.requests.extend(rows.filter(|(key, _)| tables.streams.contains_key(key)));
         })
     }
 

@@ -78,6 +78,8 @@ pub(super) struct Tables {
     pub(super) events: BTreeMap<(ShardId, Position), EventRow>,
     /// The index of the events by entity.
     pub(super) streams: BTreeMap<(EntityId, Seq), (ShardId, Position)>,
+    /// The fingerprints of the indexed requests.
+    pub(super) requests: BTreeMap<(EntityId, Seq), u64>,
     /// The entities by root and digest.
     pub(super) entities: BTreeMap<(ShardId, Vec<u8>), Entity>,
     /// An erasure has the highest sequence number.

@@ -8,7 +8,8 @@ use tokio_postgres::Row;
 use super::pool::{Parameter, Sql, bound, column, entity, number};
 use crate::{
     database::{
-        Caller, Commit, DataKeyId, EventRow, Events, Failure, Listed, Reply, Rows, Seen, Span, Use,
+        Caller, Commit, DataKeyId, EventRow, Events, Failure, IndexedRequests, Listed, Reply, Rows,
+        Seen, Span, Use,
     },
     row::{digest, end_of},
 };
@@ -172,6 +173,33 @@ impl Events for Sql {
             let parameters: [&dyn Parameter; 5] =
                 [&of.kind(), &of.key(), &bound(after.0), &bound(to.0), &budget];
             self.query(Use::Read, &sql, &parameters).await?.iter().map(event).collect()
+        })
+    }
+
+    fn find_requests(&self, of: EntityId, fingerprints: Vec<u64>) -> Reply<'_, IndexedRequests> {
+        const FIND: &str = "SELECT min(seq), max(seq),
+                ARRAY(SELECT seq FROM $s.requests WHERE hash = ANY ($3))
+            FROM $s.requests WHERE key = $2 AND kind = $1";
+        Box::pin(async move {
+            let values: [&dyn Parameter; 3] =
+                [&of.kind(), &of.key(), &column(&fingerprints, |it| *it as i64)];
+            let row = self.one(Use::Read, FIND, &values).await?;
+            let (first, last): (Option<i64>, Option<i64>) = (row.try_get(0)?, row.try_get(1)?);
+            let covered =
+                first.zip(last).map(|(first, last)| (Seq(first as u64), Seq(last as u64)));
+            let found = column(&row.try_get::<_, Vec<i64>>(2)?, |seq| Seq(*seq as u64));
+            Ok(IndexedRequests { covered, found })
+        })
+    }
+
+    fn index_requests(&self, of: EntityId, requests: Vec<(Seq, u64)>) -> Reply<'_, ()> {
+        const INSERT: &str = "INSERT INTO $s.requests
+            SELECT $2, $1, seq, hash FROM unnest($3, $4) r (seq, hash) ON CONFLICT DO NOTHING";
+        Box::pin(async move {
+            let seqs = column(&requests, |(seq, _)| bound(seq.0));
+            let hashes = column(&requests, |(_, hash)| *hash as i64);
+            let values: [&dyn Parameter; 4] = [&of.kind(), &of.key(), &seqs, &hashes];
+            self.query(Use::Read, INSERT, &values).await.map(drop)
         })
     }
 

@@ -11,6 +11,7 @@ const ADDITIONS: &[(&str, &str)] = &[
     ("data_keys", include_str!("keys.sql")),
     ("splits", include_str!("splits.sql")),
     ("restore", include_str!("restores.sql")),
+    ("requests", include_str!("requests.sql")),
 ];
 /// Runs only where `timeline` has fallen back to a value that no restore changes.
 const HOSTED: &str = include_str!("hosted.sql");

@@ -136,7 +136,7 @@ pub(crate) fn encode_batch(batch: &AppendBatch) -> Vec<u8> {
     put_varint(&mut out, batch.timestamp.0);
     out.push(u8::from(batch.request.is_some()));
     if let Some(request) = &batch.request {
-        put_bytes(&mut out, request.id.as_str().as_bytes());
+        put_bytes(&mut out, request.id.stored().as_bytes());
         put_bytes(&mut out, &request.reply);
     }
     for event in &batch.events {

@@ -6,7 +6,7 @@
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::codec::Reader;
-use crate::id::TENANT_SEPARATOR;
+use crate::{id::TENANT_SEPARATOR, request::fingerprint};
 
 /// A 30-bit hash, followed by two bits that say what was hashed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,6 +44,8 @@ pub(crate) struct Outline<'a> {
     pub key: &'a [u8],
     pub count: u32,
     pub timestamp: u64,
+    /// The stored request id.
+    request: Option<&'a [u8]>,
     events: Reader<'a>,
 }
 
@@ -55,11 +57,17 @@ impl<'a> Outline<'a> {
         reader.varint()?;
         let count = u32::try_from(reader.varint()?).ok()?;
         let timestamp = reader.varint()?;
+        let mut request = None;
         if reader.byte()? == 1 {
-            reader.bytes()?;
+            request = Some(reader.bytes()?);
             reader.bytes()?;
         }
-        Some(Self { kind, key, count, timestamp, events: reader })
+        Some(Self { kind, key, count, timestamp, request, events: reader })
+    }
+
+    /// Returns the fingerprint of the batch's request id, if it has one.
+    pub(crate) fn request_fingerprint(&self) -> Option<u64> {
+        Some(fingerprint(self.kind, self.key, str::from_utf8(self.request?).ok()?))
     }
 
     /// Passes each tag of the next event to `tag`, and returns the event's name.

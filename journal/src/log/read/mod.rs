@@ -9,4 +9,5 @@ pub(crate) mod digest;
 pub(crate) mod follow;
 pub(crate) mod listing;
 pub(crate) mod replay;
+pub(crate) mod requests;
 pub(crate) mod verify;

@@ -163,8 +163,13 @@ impl Replay {
 
     /// Returns the next events. The result is empty at the end.
     pub(crate) fn next(&mut self) -> Result<Vec<EventRecord>, JournalError> {
-        let read = self.begin(ReadMode::Blocking).and_then(|()| self.next_by(ReadMode::Blocking));
-        read.map_err(ReadMiss::into_error)
+        self.next_with(ReadMode::Blocking).map_err(ReadMiss::into_error)
+    }
+
+    /// Returns the next events, as `access` allows. After a miss, the replay cannot continue.
+    pub(crate) fn next_with(&mut self, access: ReadMode) -> Result<Vec<EventRecord>, ReadMiss> {
+        self.begin(access)?;
+        self.next_by(access)
     }
 
     /// Finds the files that hold the events, on the first call only.

@@ -19,6 +19,7 @@ use super::{
     },
     index::{BatchLocation, EntityIndex, Run, SegmentIndex},
     packed::{Packer, Packing},
+    request_index::{self, RequestWriter},
     tier::{objects::locate, upload::Upload},
 };
 use crate::{
@@ -73,6 +74,7 @@ pub(crate) struct Builder<F> {
     pages: Vec<u64>,
     spilled: BTreeMap<ShardId, Vec<SortedRun>>,
     event_index: IndexWriter,
+    requests: RequestWriter,
 }
 
 /// A sorted run of a shard's batches, in commit order.
@@ -117,6 +119,7 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
             pages: Vec::new(),
             spilled: BTreeMap::new(),
             event_index: IndexWriter::default(),
+            requests: RequestWriter::default(),
         }
     }
 
@@ -157,6 +160,7 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
         self.order.shard(header.shard, header.term, place.last()).places.push(place);
         self.places += 1;
         self.event_index.add(header.shard, place.last(), &frame[HEADER_BYTES..]);
+        self.requests.add(&frame[HEADER_BYTES..], seqs.1);
         match self.current.runs.last_mut() {
             // A spill ends the current run.
             Some(run)
@@ -189,6 +193,7 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
         self.deletions += u64::from(deleted_to.is_some());
         let offset = self.push_index(Kind::Entity, &encode_entity(entity, &index))?;
         self.rows.push((entity.hash64(), offset));
+        self.requests.end_entity(entity.hash64());
         self.spill_if_full()
     }
 
@@ -205,6 +210,11 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
             let mut index = std::mem::take(&mut self.event_index);
             index.spill(self)?;
             self.event_index = index;
+        }
+        if self.requests.is_full() {
+            let mut requests = std::mem::take(&mut self.requests);
+            requests.write_table(self)?;
+            self.requests = requests;
         }
         Ok(())
     }
@@ -298,12 +308,15 @@ impl<F: Deref<Target = dyn DiskFile>> Builder<F> {
         if trailer.pages > 1 || buggify("filter_of_few") {
             trailer.filter = self.filter(trailer.directory, trailer.pages)?;
         }
-        let root = std::mem::take(&mut self.event_index).finish(&mut self)?;
+        let mut roots = Vec::from_iter(std::mem::take(&mut self.event_index).finish(&mut self)?);
+        if !roots.is_empty() {
+            roots.push(std::mem::take(&mut self.requests).finish(&mut self)?);
+        }
         if let Some(upload) = self.upload.take() {
             trailer.entities_end = self.push_index(Kind::End, &upload.finish()?.encode())?;
         }
         trailer.shards = self.push_index(Kind::Shards, &encode_shards(&shards))?;
-        if let Some(root) = root {
+        for root in roots {
             self.push_index(Kind::Directory, &root)?;
         }
         self.push_index(Kind::Trailer, &trailer.encode())?;
@@ -467,6 +480,16 @@ impl<F: Deref<Target = dyn DiskFile>> Output for Builder<F> {
             self.flush()?;
         }
         self.read_back(offset)
+    }
+}
+
+impl<F: Deref<Target = dyn DiskFile>> request_index::Output for Builder<F> {
+    fn bucket(&mut self, frame: &[u8]) -> io::Result<u64> {
+        self.push_listing(Kind::Directory, frame)
+    }
+
+    fn filter_page(&mut self, frame: &[u8]) -> io::Result<u64> {
+        self.push_index(Kind::Directory, frame)
     }
 }
 

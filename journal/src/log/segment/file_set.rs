@@ -223,7 +223,7 @@ impl FileSet {
     }
 
     /// Returns the valid files that may have an entity, newest first.
-    fn of_entity(&self, entity: &EntityId) -> impl Iterator<Item = &Source> {
+    pub(crate) fn of_entity(&self, entity: &EntityId) -> impl Iterator<Item = &Source> {
         // Usually no shard has been replaced, so the hash is not needed.
         let valid = if self.floors.is_empty() { &self.chain } else { self.of(self.map.of(entity)) };
         let first = self.chain.len() - valid.len();

@@ -12,7 +12,7 @@ use indexmap::IndexMap;
 use super::event_index::live::LiveIndex;
 use crate::{
     id::{EntityId, Position, Seq, ShardId, Term},
-    log::format::entry::LogId,
+    log::format::{entry::LogId, label::Outline},
 };
 
 /// Consecutive frames of one entity in a file: `len` bytes starting at `offset`.
@@ -95,6 +95,8 @@ pub(crate) struct SegmentIndex {
     pub entities: IndexMap<EntityId, EntityIndex, RandomState>,
     pub shards: BTreeMap<ShardId, ShardIndex>,
     pub events: u64,
+    /// The last sequence number of the newest batch with each request, by its fingerprint.
+    pub requests: HashMap<u64, Seq, foldhash::fast::RandomState>,
     /// The position and upper sequence number of every deletion that took effect. Searches for
     /// deletions skip segments that have none.
     deletions: HashMap<EntityId, Vec<(Position, Seq)>>,
@@ -119,6 +121,9 @@ impl SegmentIndex {
         });
         known.last_seq = last_seq;
         self.events += u64::from(place.records);
+        if let Some(request) = Outline::read(payload).and_then(|it| it.request_fingerprint()) {
+            self.requests.insert(request, last_seq);
+        }
         let index = self.shard(shard, epoch, place.last());
         index.places.push(place);
         index.events.add(payload);
@@ -160,7 +165,7 @@ impl SegmentIndex {
         const BATCH: usize = size_of::<BatchLocation>() + size_of::<Run>() * 3 / 2;
         const ENTITY: usize = 180;
         let shards = self.shards.values().map(|it| it.places.len() * BATCH + it.events.bytes());
-        shards.sum::<usize>() + self.entities.len() * ENTITY
+        shards.sum::<usize>() + self.entities.len() * ENTITY + self.requests.capacity() * 17
     }
 
     /// Returns whether any deletion took effect.

@@ -19,6 +19,7 @@ pub(crate) mod merged;
 pub(crate) mod packed;
 mod read_ahead;
 pub(crate) mod read_mode;
+pub(crate) mod request_index;
 pub(crate) mod scan;
 pub(crate) mod seal;
 pub(crate) mod sealed;

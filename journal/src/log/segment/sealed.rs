@@ -9,8 +9,10 @@
 //! Directory frames, 4096 bytes each                      (hash, offset of Entity frame) rows
 //! Directory frames, 384 bytes each                       the filter, where the directory is long
 //! Directory frames                                       the event index's pages and tables
+//! Directory frames                                       the request index's last table
 //! Shards frame                                           per shard: positions and epoch
 //! Directory frame                                        the event index's root
+//! Directory frame                                        the request index's root
 //! Trailer                                                where the above are
 //! ```
 //!
@@ -19,11 +21,12 @@
 //! checks the [Bloom filter](crate::log::format::bloom), and ends there for most files. It then
 //! reads one or two directory pages, which it finds by interpolation, and one Entity frame.
 //!
-//! The [event index](super::event_index) is absent from small files and from those of earlier
-//! releases.
+//! The [event index](super::event_index) and the [request index](super::request_index) are absent
+//! from small files and from those of earlier releases.
 //!
 //! A large file has extra Order and Directory frames between entities and within large entities.
-//! `build` spilled them while writing the file, and they are never read afterwards.
+//! `build` spilled them while writing the file, and only the request index's tables among them are
+//! read afterwards.
 
 use std::{
     path::PathBuf,
@@ -48,6 +51,7 @@ use super::{
     index::{BatchLocation, EntityIndex},
     packed::Unpacked,
     read_mode::{ReadMiss, ReadMode},
+    request_index::Root,
     summary::Summary,
     tier::{
         claims::Claims,
@@ -81,6 +85,8 @@ pub(crate) struct Sealed {
     pub trailer: Trailer,
     pub shards: Vec<ShardRow>,
     pub event_index: StoredIndex,
+    /// The root of the request index, once it has been read.
+    pub request_root: OnceLock<Root>,
     pub len: u64,
     /// The size on disk, which differs from `len` if the file is [packed](super::packed).
     pub stored_len: u64,
@@ -152,6 +158,7 @@ impl Sealed {
             trailer: Trailer::default(),
             shards: Vec::new(),
             event_index: StoredIndex::default(),
+            request_root: OnceLock::new(),
             len,
             stored_len: len,
             master: None,
@@ -198,7 +205,7 @@ impl Sealed {
 
     /// Reads, verifies and decodes the frame of the given kind at `offset`. Most index frames fit
     /// in a `first_read` of [`PAGE_BYTES`].
-    fn frame<T>(
+    pub(super) fn frame<T>(
         &self,
         (offset, first_read): (u64, usize),
         kind: Kind,

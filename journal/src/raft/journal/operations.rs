@@ -229,6 +229,19 @@ impl Journal for LogJournal {
         self.with_repair(self.log.replay(entity, range), self.log.map().of(entity))
     }
 
+    fn find_requests(
+        &self,
+        search: crate::RequestSearch,
+    ) -> BoxFuture<'static, Result<Vec<crate::EventRecord>, JournalError>> {
+        let (shard, reporter) = (self.log.map().of(&search.entity), self.damage_reporter.clone());
+        let found = self.log.find_requests(search);
+        Box::pin(async move { found.await.inspect_err(|error| reporter.report(shard, error)) })
+    }
+
+    fn finds_requests_quickly(&self) -> bool {
+        true
+    }
+
     fn head(&self, entity: &EntityId) -> BoxFuture<'static, Result<Head, JournalError>> {
         self.head_from(entity, Seq::ZERO)
     }

@@ -93,6 +93,11 @@ fn files() {
 }
 
 #[test]
+fn requests() {
+    bench("requests --ids 100 --commands 20", 1, "commands_per_s over_new_entity rss_mib");
+}
+
+#[test]
 fn spawn() {
     bench("spawn --entities 200", 1, "entities_per_s bytes_per_entity rss_mib");
 }

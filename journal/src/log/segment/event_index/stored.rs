@@ -12,7 +12,7 @@
 //! it is omitted.
 //!
 //! The root, tables and pages use the directory's frame kind, which earlier releases verify but
-//! read only where the trailer points. The root is the frame between `Shards` and `Trailer`.
+//! read only where the trailer points. The root is the frame after `Shards`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -90,7 +90,7 @@ pub(super) fn unzigzag(number: u64) -> i64 {
 }
 
 /// Decodes rows until the payload ends.
-pub(super) fn rows<T>(
+pub(crate) fn rows<T>(
     payload: &[u8],
     mut row: impl FnMut(&mut Reader<'_>) -> Option<T>,
 ) -> Option<Vec<T>> {

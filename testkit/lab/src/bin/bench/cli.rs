@@ -49,6 +49,7 @@ pub(crate) enum Benchmark {
     Append(Append),
     Files(Files),
     Spawn(Spawn),
+    Requests(Requests),
     Instructions(Instructions),
     Commands(Commands),
     Steady(Steady),
@@ -343,6 +344,23 @@ pub(crate) struct Files {
     /// Number of new entities.
     #[arg(long, default_value_t = 100_000, value_parser = count)]
     pub entities: usize,
+}
+
+/// Request ids: the rate of fresh ids and the node's memory, by the number of remembered ids.
+///
+/// 256 callers send commands with fresh ids to one entity of a standalone node. At each size, that
+/// entity and new ones then take turns. `over_new_entity` is the ratio of their rates.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Requests {
+    /// Numbers of remembered ids, in ascending order.
+    #[arg(long, value_delimiter = ',', default_value = "100000,1000000,10000000", value_parser = count)]
+    pub ids: Vec<usize>,
+    /// Number of commands in each turn.
+    #[arg(long, default_value_t = 20_000, value_parser = count)]
+    pub commands: usize,
+    /// Send the same commands without ids, to show what the events alone cost.
+    #[arg(long)]
+    pub without_ids: bool,
 }
 
 /// Idle entities: activation rate and memory per entity.

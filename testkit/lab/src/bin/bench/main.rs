@@ -15,7 +15,7 @@
 //! | `load` | opening a log, and the events to write |
 //! | `entity` | the entity used by the benchmarks, and a node that hosts it |
 //! | `in_process` | nodes and clusters in this process |
-//! | `append`, `files`, `spawn`, `instructions`, `admin`, `backup` | one benchmark each |
+//! | `append`, `files`, `spawn`, `requests`, `instructions`, `admin`, `backup` | one benchmark each |
 //! | `cluster/` | benchmarks on clusters of real processes |
 //! | `draw`, `chart` | charts of the results |
 
@@ -35,6 +35,7 @@ mod load;
 mod prelude;
 mod probe;
 mod report;
+mod requests;
 mod run;
 mod spawn;
 mod system;
@@ -93,6 +94,7 @@ async fn perform(run: &Run, benchmark: &Benchmark) -> Result<(), Failure> {
         Benchmark::Append(args) => append::run(run, args).await,
         Benchmark::Files(args) => files::run(run, args).await,
         Benchmark::Spawn(args) => spawn::run(run, args).await,
+        Benchmark::Requests(args) => requests::run(run, args).await,
         Benchmark::Instructions(args) => instructions::run(run, args).await,
         Benchmark::Admin(args) => admin::run(run, args).await,
         Benchmark::Backup(args) => backup::run(run, args).await,

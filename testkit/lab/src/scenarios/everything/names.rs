@@ -30,6 +30,7 @@ named_enum! {
         Nodes = "nodes",
         Witness = "witness",
         Brokers = "brokers",
+        Requests = "requests",
     }
     pub(crate) fn name;
     const ALL: &[Self];

@@ -29,6 +29,7 @@ named_enum! {
         DatabaseCrash = "database_crash",
         DatabaseFailover = "database_failover",
         Overload = "memory_exhausted",
+        ClockStep = "clock_step",
     }
     pub(crate) fn name;
     const ALL: &[Self];

@@ -13,6 +13,7 @@ mod postgres;
 mod pressure;
 mod read_models;
 mod redundancy;
+mod requests;
 mod restores;
 mod restoring;
 mod sites;
@@ -33,6 +34,7 @@ use crate::scenarios::prelude::*;
 pub(crate) fn create(name: Name, run: &Arc<Run>, rng: &mut Rng) -> Arc<dyn Feature> {
     match name {
         Name::Sites => Arc::new(sites::Sites::new(run, rng)),
+        Name::Requests => Arc::new(requests::Requests::default()),
         Name::Splits => Arc::new(splits::Splits),
         Name::Tenants => Arc::new(tenants::Tenants),
         Name::Transactions => Arc::new(transactions::Transactions::default()),

@@ -225,7 +225,9 @@ impl Swarm {
     pub(crate) fn scratch_layout(&self) -> Layout {
         let mut features = self.run.plan.features.clone();
         // These features register kinds, or provide the keys.
-        features.retain(|name| matches!(name, Name::Deliveries | Name::Encryption | Name::Sites));
+        features.retain(|name| {
+            matches!(name, Name::Deliveries | Name::Requests | Name::Encryption | Name::Sites)
+        });
         Layout::new(STANDALONE, 2, features)
     }
 
