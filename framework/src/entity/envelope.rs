@@ -244,6 +244,9 @@ impl<E: Handle<C>, C: Command> Envelope for Delivery<E, C> {
             reply => Stage::Decided(reply),
         };
         effect.stash = matches!(self.stage, Stage::Stashed(_));
+        if effect.stash {
+            super::call_key::of_stashed(context, &mut effect.requests);
+        }
         effect
     }
 

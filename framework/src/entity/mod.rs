@@ -5,6 +5,7 @@
 
 pub(crate) mod activity_result;
 pub(crate) mod backlog;
+pub(crate) mod call_key;
 pub(crate) mod call_options;
 pub(crate) mod caller;
 pub(crate) mod command_set;

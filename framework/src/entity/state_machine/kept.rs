@@ -9,6 +9,7 @@ use super::{Halt, Rules, StateMachine, pipeline::ReplyKind, reject};
 use crate::{
     codec::event::Event,
     entity::{
+        call_key,
         erased_effect::BoxEnvelope,
         error::AskError,
         full_outbox::outbox_id,
@@ -75,6 +76,7 @@ impl StateMachine {
                 *to = receiver.map_err(|error| Halt::Refuse(error.into()))?;
             }
         }
+        call_key::of_executed(&self.context, &self.meta, &mut requests);
         for request in &mut requests {
             if let SystemRequest::Call { key, .. } = request {
                 key.get_or_insert_with(&rules.call_key);

@@ -16,7 +16,7 @@ pub(crate) const PROMISE: &str = "(promise)";
 /// The start of a call's last error if its entity has rejected the result. This text is stored.
 pub(crate) const REJECTED: &str = "the entity cannot handle the result";
 
-/// A random idempotency key.
+/// An idempotency key.
 pub(crate) type CallKey = [u8; 16];
 
 /// An incomplete call. This type is stored, so its fields must stay in this order.

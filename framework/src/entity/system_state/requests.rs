@@ -33,7 +33,7 @@ pub(crate) enum SystemRequest {
     CancelReminder {
         name: String,
     },
-    /// Calls an activity. The state machine draws a key if there is none.
+    /// Calls an activity. The state machine assigns a key if there is none.
     Call {
         key: Option<CallKey>,
         input: Call,

@@ -160,7 +160,8 @@ impl RefUnwindSafe for Attempt {}
 
 impl Attempt {
     /// Returns a UUID that identifies the call. It is stored with the call, so every attempt
-    /// has the same one, on any node and after a restore.
+    /// has the same one, on any node and after a restore. If a restore loses the call, and the
+    /// request, delivery, reminder or result that caused it makes it again, it has the same one too.
     #[must_use]
     pub fn idempotency_key(&self) -> &str {
         &self.key

@@ -29,7 +29,7 @@ impl Feature for Activities {
 pub(super) fn check_keys(swarm: &Swarm) -> Checked {
     let (mut keys, mut calls) = (BTreeSet::new(), BTreeSet::new());
     for (key, call @ (write, started)) in swarm.run.outside.lock().clone() {
-        // If a history loses a diary's call, its client's retry is a new call.
+        // If a history loses a diary's call, its client's retry has another request id.
         let is_exempt = started == 0 && swarm.state().unsafe_writes.contains(&Write::Entry(write));
         if !keys.insert(key) || !(calls.insert(call) || is_exempt) {
             return violated(format!(
