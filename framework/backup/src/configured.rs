@@ -117,7 +117,8 @@ impl BackupSetup {
         if !settings.restore_if_empty {
             return Ok(Some(Arc::new(Check { location, is_waiting: self.is_checking.clone() })));
         }
-        let restore = location.restore(Target::Latest).paused(settings.restore_paused);
+        let restore = location.restore(Target::Latest);
+        let restore = if settings.restore_paused { restore.paused(true) } else { restore };
         let restore = restore.segment_bytes(self.config.log_config().segment_bytes);
         Ok(Some(Arc::new(restore)))
     }

@@ -117,8 +117,8 @@ pub enum BackupError {
     Snapshots(#[from] SnapshotError),
     /// A directory has neither backups nor the mark of a new location.
     #[error(
-        "{location} is missing or unmarked, so it may not be mounted; mount it, or for a new \
-         deployment run `duractor backup init {location}`"
+        "{location} is missing or unmarked, so it may not be mounted; mount it, or run \
+         `duractor backup init {location}` to begin new backups there"
     )]
     Unmarked {
         /// The location.

@@ -11,6 +11,7 @@ use duractor_journal::{
 use futures_util::TryStreamExt;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::{Instant, sleep, timeout};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
     catalog::Catalog,
@@ -150,7 +151,7 @@ impl Location {
         Self { is_strict: true, ..self.clone() }
     }
 
-    /// Marks a new location, so that `backup.restore_if_empty` can tell it from a share that is not
+    /// Marks a new location, so that the nodes can tell it from a share that is not
     /// mounted. A location that is in use stays unchanged. Of [redundant](Self::redundant())
     /// locations, this also admits an empty directory that replaces a lost one.
     ///
@@ -170,6 +171,19 @@ impl Location {
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    /// Returns the hash of the name, which is stored to recognize the location.
+    pub(crate) fn id(&self) -> u64 {
+        xxh3_64(self.name.as_bytes())
+    }
+
+    /// Fails if the location is blank, and may therefore be a share that is not mounted.
+    pub(crate) async fn expect_mounted(&self) -> Result<(), BackupError> {
+        if self.store.may_be_unmounted() && self.size(names::HEAD).await?.is_none() {
+            return Err(BackupError::Unmarked { location: self.name().to_owned() });
+        }
+        Ok(())
     }
 
     /// Returns what the location can restore, according to its newest intact manifest.

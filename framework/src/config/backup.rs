@@ -19,7 +19,7 @@ section_with_defaults! {
         pub bytes_per_s: u64 = 128 << 20,
         /// Whether a cluster that is about to form with no data restores the newest point first.
         pub restore_if_empty: bool = false,
-        /// Whether that restore leaves deliveries and reminders paused.
+        /// Whether that restore pauses deliveries and reminders even if it continues a deployment.
         pub restore_paused: bool = false,
         /// The pause between two passes that read all backups back.
         pub read_back_interval_ms: u64 = 3_600_000,

@@ -379,7 +379,7 @@ pub const KEYS: &[Key] = &[
         "backup.restore_paused",
         "false",
         Switch,
-        "Leave deliveries and reminders paused after that restore",
+        "Pause deliveries and reminders after that restore, even if it continues the same deployment",
     ),
     key(
         "backup.read_back_interval_ms",

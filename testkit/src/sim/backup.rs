@@ -108,7 +108,8 @@ impl World {
         let first = inner.place(NodeId(1)).sim();
         let store = Arc::new(backup.store.clone());
         let location = Location::new(LOCATION, store, backup.keyring.clone(), first.env());
-        match location.restore(Target::Latest).segment_bytes(SEGMENT_BYTES).run("/data").await {
+        let restore = location.restore(Target::Latest).paused(false);
+        match restore.segment_bytes(SEGMENT_BYTES).run("/data").await {
             Ok(restored) if restored.unrecoverable.is_empty() => {}
             Ok(restored) => self.fail(format!("A: the backup lacks {:?}", restored.unrecoverable)),
             Err(error) => self.fail(format!("S: the restore failed: {error}")),

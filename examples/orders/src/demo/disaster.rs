@@ -183,7 +183,8 @@ impl Drill {
     /// Restores into the directory with this name, and returns the restored point.
     async fn restore(&self, target: Target, name: &str) -> Result<Timestamp, String> {
         let is_replacement = target == Target::Latest;
-        let restore = self.location.restore(target).take_over(is_replacement);
+        // The receiver detects repeated notices, so the work need not wait for an operator.
+        let restore = self.location.restore(target).take_over(is_replacement).paused(false);
         let restored = timeout(TIMEOUT, restore.run(self.dir.join(name)));
         let restored = restored.await.map_err(|_| format!("no restore within {TIMEOUT:?}"))?;
         let Restored { point, .. } = restored.map_err(|it| format!("cannot restore: {it}"))?;

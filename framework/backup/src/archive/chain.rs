@@ -120,6 +120,8 @@ impl<'a> Chain<'a> {
         };
         let has_full = self.last.has_full();
         let improves = is_settled && (copied.is_some() || (has_full && !self.last.restorable));
+        let work_paused = session.context.node.is_work_paused();
+        let has_news = has_news || work_paused != self.last.work_paused;
         let is_idle = points.iter().all(|point| point.positions == self.last.positions());
         if is_idle && !(is_first || improves || has_news || self.last.hides_events) {
             self.last.confirm(confirmed);
@@ -128,7 +130,8 @@ impl<'a> Chain<'a> {
         }
 
         let number = self.last.number + 1;
-        let mut next = Manifest { number, points, ..self.last.clone() };
+        let location = Some(session.context.location.id());
+        let mut next = Manifest { number, points, location, work_paused, ..self.last.clone() };
         let map =
             session.context.node.journal().shard_map().get().prefix(next.positions().len() as u16);
         next.map = Some(map).filter(|map| !map.splits().is_empty());

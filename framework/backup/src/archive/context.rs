@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 
 use super::status::{Activity, BackupStatus, Problems};
 use crate::{
-    capture::{calls::Calls, cut::Holder},
+    capture::{calls::Calls, cut::Holder, history::History},
     error::Result,
     format::{erasures::Erasures, manifest::Head, names},
     location::Location,
@@ -101,6 +101,14 @@ impl Context {
     pub(super) fn watch_interval(&self) -> Duration {
         let wanted = Duration::from_millis(self.settings.read_back_interval_ms);
         wanted.clamp(Head::MIN_INTERVAL, 4 * Head::MIN_INTERVAL)
+    }
+
+    /// Fails if a location without backups has had this cluster's, and may only be unmounted.
+    pub(super) async fn expect_empty(&self, history: &History) -> Result<()> {
+        match history.location().await? == Some(self.location.id()) {
+            true => self.location.expect_mounted().await,
+            false => Ok(()),
+        }
     }
 
     /// Points the head at the newest manifest, unless another writer may have continued.

@@ -76,14 +76,15 @@ impl Location {
 pub(super) async fn follow(context: &Context, erasures: &[Erasure]) -> Result<()> {
     let node = &context.node;
     let latest = context.location.latest().await?;
-    let Some(newest) = &latest.manifest else { return Ok(()) };
+    let history = History::new(node);
+    let Some(newest) = &latest.manifest else { return context.expect_empty(&history).await };
     // A site that was rebuilt has lost its receipts, but knows when it was the primary.
     let was_primary = node.site_runtime().record().is_some_and(|(_, record)| {
         let mut earlier = record.history.iter().rev().skip(1);
         earlier.any(|term| term.site == record.name && term.lineage.number == newest.writer.lineage)
     });
     let archives = !matches!(node.site_role(), SiteRole::Standby | SiteRole::Fenced);
-    let is_own = History::new(node).holds(newest.receipt_or_session()).await?
+    let is_own = history.holds(newest.receipt_or_session()).await?
         || !archives && was_primary && is_silent(&latest.head, newest, context.now());
     let scope = match (is_own, archives) {
         (false, _) => Scope::Foreign,

@@ -126,6 +126,9 @@ async fn write_location(
         latest => latest?,
     };
     let take_over = std::mem::take(&mut context.state().take_over);
+    if latest.highest == 0 && !take_over {
+        context.expect_empty(&identity.history).await?;
+    }
     let claim = identity.claim(&latest, context.now(), take_over).await?;
     if claim != Claim::Fresh && !take_over {
         origin::check(context).await?;
@@ -138,6 +141,7 @@ async fn write_location(
     let session = Session::new(context.clone(), identity.clone());
     let opened = latest.highest;
     let chain = Chain::open(&session, claim, latest).await?;
+    identity.history.set_location(context.location.id());
     context.change(|state| state.status.catalog = catalog);
     let started = async {
         context.until(|| session.work().last.as_ref().map(drop)).await;

@@ -16,7 +16,6 @@ use duractor_journal::{disk::Disk, origin::FirstSeen};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::context::Context;
 use crate::{
@@ -203,7 +202,7 @@ async fn in_log<T: Send + 'static>(
     }
     let env = context.node.env();
     let (disk, dir) = (env.disk.clone(), context.node.data_dir().join("log"));
-    let location = xxh3_64(context.location.name().as_bytes());
+    let location = context.location.id();
     let tracked = context.node.journal().directory();
     let run = move || {
         let identity = match disk.identity(&dir) {

@@ -6,7 +6,7 @@
 //! A copy that has the record was taken after the cut. An older copy can never write that record,
 //! because the record has a random session number that only the original process knew.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::OnceLock};
 
 use duractor::Node;
 use duractor_journal::{
@@ -38,6 +38,9 @@ pub(crate) struct Record {
     /// The last receipt of each session. It replaces all earlier records.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     summary: Option<Vec<Receipt>>,
+    /// The [id](crate::Location::id) of the location that was written to last.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    location: Option<u64>,
 }
 
 /// One session's access to the records. All methods need this node to own shard 0.
@@ -46,12 +49,24 @@ pub(crate) struct History {
     session: u64,
     /// The newest receipt of this session, and the cut that it covers.
     issued: Mutex<Option<(Receipt, Vec<Position>)>>,
+    /// The location that this session writes to.
+    location: OnceLock<u64>,
 }
 
 impl History {
     pub(crate) fn new(node: &Node) -> Self {
         let session = node.env().entropy.next_u64();
-        Self { node: node.clone(), session, issued: Mutex::default() }
+        Self { node: node.clone(), session, issued: Mutex::default(), location: OnceLock::new() }
+    }
+
+    /// Names a location in the following records, and so before the first manifest is written.
+    pub(crate) fn set_location(&self, id: u64) {
+        self.location.get_or_init(|| id);
+    }
+
+    /// Returns the id of the location that this data was last backed up to.
+    pub(crate) async fn location(&self) -> Result<Option<u64>> {
+        Ok(read(&*self.node.journal(), ReplayRange::ALL).await?.pop().and_then(|it| it.1.location))
     }
 
     /// Records the session without a cut. `epoch` is the writer epoch of shard 0.
@@ -120,6 +135,8 @@ impl History {
         let entity = entity(&*journal)?;
         let last = journal.head(&entity).await?.last_seq;
         let newest = read(&*journal, ReplayRange::from(last.max(Seq(1)))).await?.pop();
+        let location =
+            self.location.get().copied().or(newest.as_ref().and_then(|it| it.1.location));
         let writer = Writer {
             family: newest.map_or(self.session, |(_, record)| record.writer.family),
             session: self.session,
@@ -137,7 +154,7 @@ impl History {
             summary = Some(all.split_off(all.len().saturating_sub(MAX_SESSIONS)));
         }
         let now = node.env().clock.now();
-        append(&*journal, epoch, last, &Record { writer, summary }, now).await?;
+        append(&*journal, epoch, last, &Record { writer, summary, location }, now).await?;
         if trims {
             // This may wait for other nodes, and the next summary makes up for a failure.
             let runtime = node.site_runtime();
@@ -149,17 +166,18 @@ impl History {
 }
 
 /// Ends the records of a restored journal, whose positions are unrelated to those of any cut. With
-/// `inherited`, it holds that one receipt.
+/// `inherited`, it holds that one receipt. `location` is the id of the backup's location.
 pub(crate) async fn restart(
     journal: &dyn Journal,
     epoch: Term,
-    family: u64,
+    (family, location): (u64, u64),
     inherited: Option<Receipt>,
     now: Timestamp,
 ) -> Result<()> {
     let last = journal.head(&entity(journal)?).await?.last_seq;
     let writer = Writer { family, ..Writer::default() };
-    let record = Record { writer, summary: Some(inherited.into_iter().collect()) };
+    let summary = Some(inherited.into_iter().collect());
+    let record = Record { writer, summary, location: Some(location) };
     append(journal, epoch, last, &record, now).await
 }
 
@@ -187,7 +205,7 @@ async fn read(journal: &dyn Journal, range: ReplayRange) -> Result<Vec<(Seq, Rec
 /// Returns the last record of each session.
 async fn sessions(journal: &dyn Journal) -> Result<BTreeMap<u64, Seq>> {
     let mut sessions = BTreeMap::new();
-    for (seq, Record { writer, summary }) in read(journal, ReplayRange::ALL).await? {
+    for (seq, Record { writer, summary, .. }) in read(journal, ReplayRange::ALL).await? {
         if let Some(summary) = summary {
             sessions = summary.into_iter().map(|it| (it.session, it.seq)).collect();
         }
@@ -209,4 +227,22 @@ async fn append(
     let batch = AppendBatch { entity, epoch, expected_seq, timestamp, request: None, events };
     journal.append(batch).await?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn record_format_is_stable() {
+        let writer = r#"{"family":1,"session":2,"lineage":3,"cluster":null"#;
+        for (rest, location) in [("}", None), (r#","location":4}"#, Some(4))] {
+            let stored = [writer, rest].concat();
+            let record: Record = serde_json::from_str(&stored).unwrap();
+            assert_eq!(
+                (record.location, serde_json::to_string(&record).unwrap()),
+                (location, stored)
+            );
+        }
+    }
 }

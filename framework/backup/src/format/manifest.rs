@@ -127,6 +127,13 @@ pub(crate) struct Manifest {
     /// Oldest first. A manifest that has any is in format 2.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) retired: Vec<Retired>,
+    /// The [id](crate::Location::id) of the location that this was written to, which differs from
+    /// that of a copy. Earlier releases wrote none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) location: Option<u64>,
+    /// Whether a restore had paused the writer's work.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) work_paused: bool,
 }
 
 /// The only object that is overwritten. It reveals a missing newest manifest, and shows that an

@@ -29,7 +29,6 @@ use self::{
 use crate::{
     capture::history,
     error::{BackupError, show},
-    format::names,
     location::Location,
 };
 
@@ -60,7 +59,9 @@ enum Destination {
 pub struct Restore {
     location: Location,
     target: Target,
-    paused: bool,
+    /// If this is `None`, the work is paused unless the restore continues its deployment.
+    paused: Option<bool>,
+    is_at_startup: bool,
     take_over: bool,
     segment_bytes: Option<u64>,
     on_progress: OnProgress,
@@ -95,7 +96,8 @@ impl Location {
         Restore {
             location: self.patient(),
             target,
-            paused: false,
+            paused: None,
+            is_at_startup: false,
             take_over: false,
             segment_bytes: None,
             on_progress: Arc::new(|_| {}),
@@ -104,10 +106,14 @@ impl Location {
 }
 
 impl Restore {
-    /// Sets whether deliveries, reminders and schedules wait for an operator. Otherwise, those that
-    /// the source ran after the restore point run again as soon as the directory starts.
+    /// Sets whether deliveries, reminders and schedules wait for
+    /// [`Node::resume_work`](duractor::Node::resume_work). Otherwise, those that the source ran
+    /// after the restore point run again as soon as the directory starts.
+    ///
+    /// They wait by default, except after a restore at startup that continues a deployment: one
+    /// whose work was running, and which wrote its backups to this very location.
     pub fn paused(self, paused: bool) -> Self {
-        Self { paused, ..self }
+        Self { paused: Some(paused), ..self }
     }
 
     /// Sets whether the restored cluster continues this location's backups, provided that nothing
@@ -204,7 +210,9 @@ impl Restore {
         wanted.splits = plan.map.splits().to_vec();
         let lineages = plan.catalog.ranges.iter().map(|range| range.lineage);
         wanted.after_lineage = lineages.fold(plan.catalog.writer.lineage, u64::max);
-        (wanted.latest, wanted.paused) = (plan.last_written, self.paused);
+        let is_copy = plan.catalog.location.is_some_and(|it| it != self.location.id());
+        let continues = self.is_at_startup && !is_copy && !plan.catalog.work_paused;
+        (wanted.latest, wanted.paused) = (plan.last_written, self.paused.unwrap_or(!continues));
         wanted.segment_bytes = self.segment_bytes.unwrap_or(wanted.segment_bytes);
         wanted.keyring = keyring.clone();
         let target = match to {
@@ -266,8 +274,8 @@ impl Restore {
         });
         try_join_all(shards.collect::<Vec<_>>()).await?;
         let inherited = self.take_over.then(|| plan.catalog.receipt_or_session());
-        let family = plan.catalog.writer.family;
-        history::restart(&*journal, target.epoch(ShardId(0)), family, inherited, now).await?;
+        let source = (plan.catalog.writer.family, self.location.id());
+        history::restart(&*journal, target.epoch(ShardId(0)), source, inherited, now).await?;
         uncovered(target).await
     }
 }
@@ -289,18 +297,14 @@ impl Restorer for Restore {
 
 impl Restore {
     fn at_startup(&self, to: Destination, env: Env) -> BoxFuture<'static, Result<bool, BoxError>> {
-        let mut restore = self.clone().take_over(true);
+        let mut restore = Self { is_at_startup: true, take_over: true, ..self.clone() };
         restore.location.env = env;
         Box::pin(async move {
             let location = restore.location.clone();
             let Restored { point, unrecoverable, unread_mirror, .. } =
                 match restore.run_to(to).await {
-                    Err(BackupError::Empty { location: name }) => {
-                        if location.store.may_be_unmounted()
-                            && location.size(names::HEAD).await?.is_none()
-                        {
-                            return Err(BackupError::Unmarked { location: name }.into());
-                        }
+                    Err(BackupError::Empty { .. }) => {
+                        location.expect_mounted().await?;
                         return Ok(false);
                     }
                     restored => restored?,

@@ -68,8 +68,9 @@ pub trait Store: Send + Sync + 'static {
         Box::pin(self.list("", "").try_filter_map(dir).try_collect())
     }
 
-    /// Returns whether the store looks empty when it is absent, like a share that is not mounted. A
-    /// restore at startup then [needs a mark](crate::Location::init). Defaults to `false`.
+    /// Returns whether the store looks empty when it is absent, like a share that is not mounted. An
+    /// empty one then [needs a mark](crate::Location::init) for a restore at startup, and if the
+    /// cluster has used it before. Defaults to `false`.
     fn may_be_unmounted(&self) -> bool {
         false
     }

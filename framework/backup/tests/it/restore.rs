@@ -168,6 +168,79 @@ async fn unmounted_share_is_not_written() {
     location.init().await.unwrap();
 }
 
+/// Backups begin again in a share that was not mounted at the start only if an operator says so.
+#[tokio::test]
+async fn known_directory_that_is_empty_is_an_outage() {
+    let site = Site::new();
+    let (share, away) = (site.path("share"), site.path("away"));
+    let url = format!("file://{}", share.display());
+    let open = || duractor_backup::Location::open(&url, None, Env::production()).unwrap();
+    let start = async || {
+        let node = site.node("node").await;
+        let backup = duractor_backup::Backup::start(&node, open(), &site.settings);
+        (node, backup)
+    };
+    let (node, backup) = start().await;
+    note::<KEPT>(&node, "a", "first").await;
+    backup.create().await.unwrap();
+    node.shutdown().await;
+
+    fs::rename(&share, &away).unwrap();
+    let (node, backup) = start().await;
+    note::<KEPT>(&node, "a", "second").await;
+    wait_for_problem(&backup, "may not be mounted").await;
+    assert!(backup.check_erased(&[EntityId::new("kept", "a").unwrap()]).await.is_err());
+    assert!(!share.exists());
+    fs::rename(&away, &share).unwrap();
+    backup.flush().await.unwrap();
+    node.shutdown().await;
+    open()
+        .restore(Target::Latest)
+        .segment_bytes(SEGMENT_BYTES)
+        .run(site.path("copy"))
+        .await
+        .unwrap();
+    let copy = site.node("copy").await;
+    assert_eq!(note::<KEPT>(&copy, "a", "").await, ["first", "second"]);
+    copy.shutdown().await;
+
+    for takes_over in [false, true] {
+        fs::remove_dir_all(&share).unwrap();
+        let (node, backup) = start().await;
+        wait_for_problem(&backup, "may not be mounted").await;
+        match takes_over {
+            true => drop(backup.take_over().await.unwrap()),
+            false => open().init().await.unwrap(),
+        }
+        backup.create().await.unwrap();
+        node.shutdown().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn restore_at_startup_runs_the_work_only_if_it_continues_a_running_deployment() {
+    let site = Site::paused();
+    // Each node restores what the one before it has backed up.
+    for (disk, name, resumes, is_paused) in [
+        ("first", "production", false, false),
+        ("second", "production", false, false),
+        ("copy", "staging", false, true),
+        ("restarted", "staging", true, true),
+        ("resumed", "staging", false, false),
+    ] {
+        let location = duractor_backup::Location::new(name, site.remote(), None, site.env.clone());
+        let restore = location.restore(Target::Latest).segment_bytes(SEGMENT_BYTES);
+        let node = site.builder(disk).restore_if_empty(Arc::new(restore)).start().await.unwrap();
+        let backup = duractor_backup::Backup::start(&node, location, &site.settings);
+        assert_eq!(node.is_work_paused(), is_paused, "{disk}");
+        backup.create().await.unwrap();
+        if resumes {
+            node.resume_work().await.unwrap();
+        }
+        node.try_shutdown().await.unwrap();
+    }
+}
+
 #[tokio::test]
 async fn retention_removes_old_backups_and_keeps_the_rest_whole() {
     let mut site = Site::new();

@@ -53,9 +53,6 @@ pub(crate) struct RestoreBackup {
     /// Restore the full backup with this name
     #[arg(long, value_name = "NAME", conflicts_with = "time")]
     backup: Option<String>,
-    /// Hold back deliveries, reminders and schedules until `duractor work resume`
-    #[arg(long)]
-    paused: bool,
     /// Let the restored cluster continue the location's backups; never use this for a test copy
     #[arg(long)]
     take_over: bool,
@@ -272,14 +269,7 @@ impl RestoreBackup {
             (keyring, _) => keyring,
         };
         let location = Location::open(&url_of(&self.from)?, keyring, env).map_err(failure)?;
-        let restore = location.restore(target).paused(self.paused);
-        let restore = restore.take_over(self.take_over);
-        if !self.paused {
-            out.note(
-                "warning: deliveries, reminders and schedules that ran after the restore point will \
-                 run again; restore with --paused to hold them back",
-            );
-        }
+        let restore = location.restore(target).take_over(self.take_over);
         let restore = restore.on_progress(show_progress(out));
         let restored = match &database {
             Some(config) => restore.run_in_database(config),
@@ -296,7 +286,7 @@ impl RestoreBackup {
             "backup": restored.backup,
             "shards": restored.shards,
             "lineage": restored.lineage.number(),
-            "paused": self.paused,
+            "paused": true,
             "unrecoverable": lost,
             "unread_mirror": restored.unread_mirror,
         });
@@ -304,13 +294,12 @@ impl RestoreBackup {
             out.note(format!("warning: {mirror} could not be read, and may have later backups"));
         }
         out.result(&report, |_| {
-            let work = if self.paused { "paused until `duractor work resume`" } else { "running" };
             out.fields([
                 ("Restored to", exact_time(restored.point.0)),
                 ("Unchanged until", exact_time(restored.current_until.0)),
                 ("Full backup", restored.backup.clone()),
                 ("Lineage", restored.lineage.number().to_string()),
-                ("Deliveries and reminders", work.to_owned()),
+                ("Deliveries and reminders", "paused until `duractor work resume`".to_owned()),
             ]);
             match &data_dir {
                 Some(dir) => out.line(format!(

@@ -50,7 +50,7 @@ pub(crate) enum BackupCommand {
     Verify(VerifyBackup),
     /// Continue the backups of another cluster with the same origin, which then stops backing up
     TakeOver(Confirmed),
-    /// Mark a new location, so that backup.restore_if_empty lets a node start without data
+    /// Mark an empty location, so that the nodes do not take it for a share that is not mounted
     Init {
         /// The backup location, as in backup.url, or a directory
         #[arg(value_name = "URL")]

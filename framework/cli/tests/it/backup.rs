@@ -28,14 +28,15 @@ async fn backup_is_taken_verified_and_restored() {
     offline("restore --database --data-dir no").await.exits(2);
     assert!(!dir.path().join("no").exists());
 
-    for (options, notes) in [(format!("--paused --backup {name}"), 1), (String::new(), 2)] {
+    for (options, notes) in [(format!("--backup {name}"), 1), (String::new(), 2)] {
         let restored = tempfile::tempdir().unwrap();
         let config = config(&restored, &[]);
         let data = config.node.data_dir.clone();
         let command = format!("restore --data-dir {} {options}", data.display());
         let ran = offline(command.trim()).await.exits(0);
-        assert_eq!(ran.stderr.contains("run again"), options.is_empty(), "{}", ran.stderr);
+        ran.says("paused until `duractor work resume`");
         let served = Served::start(restored, config, Node::builder(data)).await;
+        assert!(served.node.is_work_paused());
         assert_eq!(served.note("a", "third").await, notes + 1);
         served.node.shutdown().await;
     }

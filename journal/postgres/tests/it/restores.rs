@@ -60,8 +60,7 @@ async fn back_up(site: &mut Site) -> (Location, Timestamp) {
 async fn a_backup_restores_to_a_time_with_its_splits_and_erasures(store: &Store) {
     let mut site = store.site();
     let (location, time) = back_up(&mut site).await;
-    let restore =
-        || location.restore(Target::Time(time)).paused(true).run_in_database(&site.config);
+    let restore = || location.restore(Target::Time(time)).run_in_database(&site.config);
     let restored = restore().await.unwrap();
     assert!(restored.unrecoverable.is_empty() && !store.reveals("secret").await);
     let again = restore().await;

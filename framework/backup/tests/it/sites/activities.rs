@@ -1,4 +1,4 @@
-//! A standby and a paused copy, which have a pending call and do not make it.
+//! A standby and a restored copy, which have a pending call and do not make it yet.
 
 use duractor::activity::{ActivityError, ActivitySettings, Attempt, Finished};
 
@@ -14,6 +14,15 @@ struct Charge;
 #[command(reply = ())]
 struct Pay(bool);
 
+/// Sets a reminder for a call, whose result makes another.
+#[derive(Command)]
+#[command(reply = ())]
+struct PayLater;
+
+#[derive(Command)]
+#[command(reply = ())]
+struct Reserve;
+
 #[derive(Event)]
 struct Paid;
 
@@ -23,7 +32,7 @@ impl EventSourced for Order {
     const KIND: &'static str = "order";
     type State = ();
     type Event = Paid;
-    type Commands = (Pay, Finished<Charge>);
+    type Commands = (Pay, PayLater, Reserve, Finished<Reserve>, Finished<Charge>);
 
     fn apply((): &mut (), _: &Paid) {}
 }
@@ -31,6 +40,24 @@ impl EventSourced for Order {
 impl Handle<Pay> for Order {
     fn handle(&self, (): &(), Pay(calls): Pay, _: &Context) -> Effect<Self, ()> {
         if calls { Effect::reply(()).call(Charge) } else { Effect::reply(()) }
+    }
+}
+
+impl Handle<PayLater> for Order {
+    fn handle(&self, (): &(), _: PayLater, _: &Context) -> Effect<Self, ()> {
+        Effect::reply(()).remind_after("bill", Duration::from_secs(30), Reserve)
+    }
+}
+
+impl Handle<Reserve> for Order {
+    fn handle(&self, (): &(), _: Reserve, _: &Context) -> Effect<Self, ()> {
+        Effect::reply(()).call(Reserve)
+    }
+}
+
+impl Handle<Finished<Reserve>> for Order {
+    fn handle(&self, (): &(), _: Finished<Reserve>, _: &Context) -> Effect<Self, ()> {
+        Effect::reply(()).call(Charge)
     }
 }
 
@@ -49,10 +76,15 @@ impl Service {
         let service = self.clone();
         let delay = Duration::from_millis(20);
         let settings = ActivitySettings::default().backoff(delay, delay);
-        disks.builder(name).register(Order).activity(settings, move |Charge, attempt: Attempt| {
-            service.0.lock().unwrap().push((name, attempt.idempotency_key().to_owned()));
-            async { Err(ActivityError::retry("it is down")) }
-        })
+        let reserve = |Reserve, _: Attempt| async { Ok::<_, ActivityError>(()) };
+        let builder = disks.builder(name).register(Order);
+        builder.activity(ActivitySettings::default(), reserve).activity(
+            settings,
+            move |Charge, attempt: Attempt| {
+                service.0.lock().unwrap().push((name, attempt.idempotency_key().to_owned()));
+                async { Err(ActivityError::retry("it is down")) }
+            },
+        )
     }
 
     fn keys(&self, caller: &str) -> Vec<String> {
@@ -98,10 +130,25 @@ async fn a_paused_copy_calls_nothing_until_its_work_is_resumed() {
     order(&a).ask(Pay(true)).await.unwrap();
     disks.back_up(&a).flush().await.unwrap();
     let location = disks.location();
-    let restore = location.restore(Target::Latest).segment_bytes(SEGMENT_BYTES).paused(true);
+    let restore = location.restore(Target::Latest).segment_bytes(SEGMENT_BYTES);
     restore.run(disks.path("copy")).await.unwrap();
     let copy = service.builder(&disks, "copy").start().await.unwrap();
     assert_eq!(order(&copy).pending_work().await.unwrap().calls.len(), 1);
+    service.assert_idle_until("copy", async { copy.resume_work().await.unwrap() }).await;
+    stop([a, copy]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_that_follow_from_a_restored_reminder_keep_their_keys() {
+    let disks = Disks::paused();
+    let service = Service::default();
+    let a = service.builder(&disks, "a").start().await.unwrap();
+    order(&a).ask(PayLater).await.unwrap();
+    let time = disks.back_up(&a).flush().await.unwrap();
+    eventually(async || !service.keys("a").is_empty()).await;
+    disks.restore(Target::Time(time), "copy").await.unwrap();
+    let copy = service.builder(&disks, "copy").start().await.unwrap();
+    assert!(order(&copy).pending_work().await.unwrap().calls.is_empty());
     service.assert_idle_until("copy", async { copy.resume_work().await.unwrap() }).await;
     stop([a, copy]).await;
 }
