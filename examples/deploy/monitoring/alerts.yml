@@ -370,7 +370,7 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "Deliveries, reminders and schedules are still paused after a restore."
+          summary: "Deliveries, reminders and schedules are still paused after a restore or an import."
           runbook_url: docs/operating/runbooks.md#duractorworkpaused
 
       - alert: DuractorCertificateExpiring

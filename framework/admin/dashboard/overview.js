@@ -39,17 +39,20 @@ function eventFeed() {
     : empty("Leader changes, failures and quarantines appear here as they happen."));
 }
 
-/** Describes a restore or a forced cluster, and offers to resume the work that it has paused. */
-function lineageCard({ number, began_ms: began, restore_point_ms: point, work_paused: isPaused, site_role: role }) {
-  if (!number) return null;
+/** Describes a restore or a forced cluster, and offers to resume the work that is paused. */
+function lineageCard({ number, began_ms: began, restore_point_ms: point, work_paused: isRestorePaused,
+  imported_work_paused: isImportPaused, site_role: role }) {
+  const isPaused = isRestorePaused || isImportPaused;
+  if (!number && !isPaused) return null;
   const resume = action("Resume work", "Resume deliveries, reminders and schedules",
-    "Those that ran after the restore point run again. They cannot be paused again.",
+    "Those that the source of the restore or import has run since then run again. They cannot be paused again.",
     async (reason) => (await post("/cluster/work/resume", { reason })).message);
   const work = role !== "primary" ? pill("warn", "only at the primary")
-    : isPaused ? pill("warn", "paused") : pill("good", "running");
+    : isPaused ? pill("warn", isRestorePaused ? "paused" : "paused in imported entities") : pill("good", "running");
+  const origin = !number ? "Original" : point == null ? "Forced, or a change of site" : ["Restored to ", time(point)];
   return card("Lineage", isPaused && resume,
     table(["Number", "Began", "Origin", "Deliveries, reminders and schedules"],
-      [[number, time(began), point == null ? "Forced, or a change of site" : ["Restored to ", time(point)], work]]));
+      [[number, number ? time(began) : "", origin, work]]));
 }
 
 const siteRole = ({ name, role }) => pill({ primary: "good", fenced: "bad" }[role] ?? "warn", `${name}: ${role}`);

@@ -51,6 +51,9 @@ impl Node {
     /// Events that the cluster already has are skipped, so an import that fails, or whose future is
     /// dropped, can be completed by repeating it.
     ///
+    /// The file's pending deliveries, reminders and calls wait for [`resume_work`](Self::resume_work),
+    /// because the source may run them too. All other work continues.
+    ///
     /// # Errors
     ///
     /// Returns an [`ImportError`], which says whether anything was written.

@@ -1,4 +1,4 @@
-//! A node's lineage, and resuming the work that a restore has paused.
+//! A node's lineage, and resuming the work that a restore or an import has paused.
 
 use duractor_journal::Tenant;
 
@@ -6,6 +6,7 @@ use super::Node;
 use crate::{
     cluster::model::lineage::{Lineage, LineageState, lineage_entity},
     entity::error::AskError,
+    runtime::imported_work,
     services::{
         lineage::{Lineages, ResumeWork},
         site::{SiteRole, internal::SiteRuntime},
@@ -48,8 +49,18 @@ impl Node {
         self.shared.lineage.state().paused
     }
 
-    /// Permanently resumes the deliveries, reminders and schedules that a restore has paused, in
-    /// the whole cluster. Returns `false` if they were not paused.
+    /// Returns whether any deliveries, reminders or calls from an [import](Self::import) wait for
+    /// [`resume_work`](Self::resume_work).
+    ///
+    /// # Errors
+    ///
+    /// Fails like a command to an entity.
+    pub async fn is_imported_work_paused(&self) -> Result<bool, AskError> {
+        imported_work::is_paused(&self.shared).await
+    }
+
+    /// Permanently resumes the deliveries, reminders and schedules that a restore or an import has
+    /// paused, in the whole cluster. Returns `false` if none were paused.
     ///
     /// Entities in memory continue within a second, and the others within about 10 seconds.
     ///
@@ -57,6 +68,15 @@ impl Node {
     ///
     /// Fails like a command to an entity. It is always safe to call this again.
     pub async fn resume_work(&self) -> Result<bool, AskError> {
+        let was_paused =
+            imported_work::resume(&self.shared).await? | self.resume_restored().await?;
+        if was_paused {
+            tracing::info!("resumed deliveries, reminders and schedules");
+        }
+        Ok(was_paused)
+    }
+
+    async fn resume_restored(&self) -> Result<bool, AskError> {
         let watch = &self.shared.lineage;
         if watch.is_settled() {
             return Ok(false);
@@ -66,9 +86,6 @@ impl Node {
         let was_paused = record.ask(ResumeWork {}).await?;
         if watch.is_known() {
             watch.update(LineageState { paused: false, ..watch.state() }, true);
-        }
-        if was_paused {
-            tracing::info!("resumed deliveries, reminders and schedules");
         }
         Ok(was_paused)
     }

@@ -59,6 +59,7 @@ use crate::{
         recent_commands::Sampler,
         tenant_limiter::TenantLimiter,
         watchdog::Watchdog,
+        write_gate::WriteGate,
     },
     sharding::{
         ownership::{OwnershipEpoch, ShardOwnership},
@@ -293,6 +294,7 @@ pub(crate) struct NodeContext {
     pub(crate) observed: Observed,
     /// Every write to an application's entity must be reported here.
     pub(crate) feeds: Arc<Feeds>,
+    pub(crate) write_gate: WriteGate,
     /// Runs what follows a commit on [`runtime`](Self::runtime).
     pub(crate) commits: Arc<Handover<Box<dyn FnOnce() + Send>>>,
     /// The lineage of the writer epochs. See also [`current_lineage`](Self::current_lineage).
@@ -379,6 +381,7 @@ impl NodeContext {
             watchdog: Watchdog::new(),
             observed: Observed::default(),
             feeds: Arc::default(),
+            write_gate: WriteGate::default(),
             commits: Handover::new(Handle::current(), |job: Box<dyn FnOnce() + Send>| job()),
             lineage: LineageWatch::default(),
             mirror,

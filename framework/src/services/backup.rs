@@ -1,7 +1,7 @@
 //! The node's side of backups, which the archiver in the `duractor-backup` crate takes.
 
 use std::{
-    future::ready,
+    future::{pending, ready},
     sync::{
         Arc, OnceLock, Weak,
         atomic::{AtomicBool, Ordering::SeqCst},
@@ -12,6 +12,7 @@ use std::{
 use duractor_journal::ShardId;
 use futures_util::future::{BoxFuture, join_all};
 use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     cluster::{Cluster, ClusterError, NodeQuery, RejectReason, model::readiness::NotReady},
@@ -30,6 +31,9 @@ use crate::{
 /// How long a node with `backup.url` waits for an archiver before it logs an error.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a node stops its writes for another that asks it to, and how often that one asks again.
+const STOP_WRITES_FOR: Duration = Duration::from_secs(3);
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The node's archiver, once it is attached.
 pub(crate) type Archiver = OnceLock<Weak<dyn BackupHooks>>;
@@ -48,6 +52,8 @@ pub(super) struct BackupService {
     needs_archiver: bool,
     cluster: Option<Cluster>,
     is_stopping: Arc<AtomicBool>,
+    /// Whether the node is shutting down, and still finishes its commands.
+    is_draining: Arc<AtomicBool>,
 }
 
 /// Asks whether a node will keep running.
@@ -57,6 +63,52 @@ struct Stays {}
 impl NodeQuery for Stays {
     const NAME: &'static str = "duractor.backup.stays";
     type Reply = bool;
+}
+
+/// Asks a node to stop the writes of its entities. It replies whether they have all ended.
+#[derive(Serialize, Deserialize)]
+struct StopWrites {}
+
+impl NodeQuery for StopWrites {
+    const NAME: &'static str = "duractor.backup.stop-writes";
+    type Reply = bool;
+}
+
+/// Runs `archive` while the other members write nothing. Once this node has left, they could not
+/// archive what they had acknowledged meanwhile.
+async fn without_writes<T>(
+    cluster: &Cluster,
+    limit: Duration,
+    archive: impl Future<Output = T>,
+) -> T {
+    let others = cluster.state().present().into_keys().filter(|it| *it != cluster.me());
+    let others = Vec::from_iter(others);
+    let stop = |member| cluster.query(member, &StopWrites {}, ASK_TIMEOUT);
+    let until_stopped = |member| async move {
+        while matches!(stop(member).await, Ok(false)) {
+            sleep(RENEWAL_INTERVAL / 10).await;
+        }
+    };
+    let renew = |member| async move {
+        loop {
+            sleep(RENEWAL_INTERVAL).await;
+            let _ = stop(member).await;
+        }
+    };
+    let archive = async {
+        // A member that still writes afterwards reports that when it shuts down.
+        let _ = timeout(limit, join_all(others.iter().copied().map(until_stopped))).await;
+        archive.await
+    };
+    let renewals = async {
+        let _: Vec<()> = join_all(others.iter().copied().map(renew)).await;
+        pending().await
+    };
+    tokio::select! {
+        biased;
+        archived = archive => archived,
+        never = renewals => never,
+    }
 }
 
 /// Returns whether the other members can go on archiving. They are asked, because a node that has
@@ -96,6 +148,15 @@ impl Service for BackupService {
         if let Some(cluster) = &self.cluster {
             let is_stopping = self.is_stopping.clone();
             cluster.answer(move |Stays {}| Box::pin(ready(!is_stopping.load(SeqCst))));
+            let (is_draining, shared) = (self.is_draining.clone(), Arc::downgrade(&node.shared));
+            cluster.answer(move |StopWrites {}| {
+                let have_ended = shared.upgrade().is_none_or(|shared| {
+                    let gate = &shared.write_gate;
+                    (gate.is_closed() || !is_draining.load(SeqCst))
+                        && gate.close_for(STOP_WRITES_FOR)
+                });
+                Box::pin(ready(have_ended))
+            });
         }
         if self.needs_archiver {
             node.shared.state::<Expected>().0.get_or_init(|| ());
@@ -111,6 +172,11 @@ impl Service for BackupService {
         Ok(())
     }
 
+    fn drain(&self, _: Duration) -> BoxFuture<'_, ()> {
+        self.is_draining.store(true, SeqCst);
+        Box::pin(async {})
+    }
+
     fn begin_shutdown<'a>(&'a self, shared: &'a NodeContext) -> BoxFuture<'a, ()> {
         self.is_stopping.store(true, SeqCst);
         match archiver(shared) {
@@ -121,13 +187,16 @@ impl Service for BackupService {
 
     fn finish<'a>(&'a self, shared: &'a NodeContext, limit: Duration) -> Starting<'a> {
         Box::pin(async move {
+            self.is_draining.store(false, SeqCst);
             let Some(archiver) = archiver(shared) else { return Ok(()) };
-            if let Some(cluster) = &self.cluster
-                && others_go_on(cluster).await
-            {
-                return Ok(());
-            }
-            archiver.finish(limit).await.map_err(|reason| NodeError::NotArchived { reason })
+            let began = Instant::now();
+            let archive = async { archiver.finish(limit.saturating_sub(began.elapsed())).await };
+            let archived = match &self.cluster {
+                Some(cluster) if others_go_on(cluster).await => Ok(()),
+                Some(cluster) => without_writes(cluster, limit / 2, archive).await,
+                None => archive.await,
+            };
+            archived.map_err(|reason| NodeError::NotArchived { reason })
         })
     }
 }
@@ -145,7 +214,7 @@ fn archiver(shared: &NodeContext) -> Option<Arc<dyn BackupHooks>> {
 
 /// Logs an error unless an archiver is attached soon.
 async fn expect_archiver(shared: Weak<NodeContext>) {
-    tokio::time::sleep(ATTACH_TIMEOUT).await;
+    sleep(ATTACH_TIMEOUT).await;
     if shared.upgrade().is_some_and(|shared| shared.state::<Archiver>().get().is_none()) {
         tracing::error!(
             "backup.url is set, but this program takes no backups; start the node with \

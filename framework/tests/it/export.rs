@@ -48,6 +48,34 @@ impl EventSourced for Samples {
     }
 }
 
+/// Pays a minute after its reminder is set.
+struct Debts(EntitySettings);
+
+impl EventSourced for Debts {
+    const KIND: &'static str = "debt";
+    type State = ();
+    type Event = Sampled;
+    type Commands = (Remind, Pay);
+
+    fn apply((): &mut (), _: &Sampled) {}
+
+    fn settings(&self) -> EntitySettings {
+        self.0.clone()
+    }
+}
+
+impl Handle<Remind> for Debts {
+    fn handle(&self, (): &(), _: Remind, _: &Context) -> Effect<Self, ()> {
+        Self::persist(Sampled::Single('r')).remind_after("pay", secs(60), Pay {}).no_reply()
+    }
+}
+
+impl Handle<Pay> for Debts {
+    fn handle(&self, (): &(), _: Pay, _: &Context) -> Effect<Self, ()> {
+        Effect::nothing().deliver::<Account, _>("paid", Add { by: 7 }).no_reply()
+    }
+}
+
 fn samples() -> Vec<Sampled> {
     let units = [(2, Unit::Piece), (10, Unit::Gram(0.1)), (300, Unit::Box { sides: (255, -1) })];
     let (id, raw) = (uuid::Uuid::from_u128(0xab << 120), Json(json!({ "a": [1], "b": null })));
@@ -334,8 +362,9 @@ async fn entity_in_memory_sees_imported_events_and_loses_no_command() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pending_work_runs_after_the_import() {
-    let (source, target) = (fresh().await, fresh().await);
+async fn imported_work_waits_across_restarts_until_it_is_resumed() {
+    let (source, home) = (fresh().await, world(3));
+    let target = start(&home, EntitySettings::default()).await;
     source.entity::<Samples>("s").unwrap().ask(Remind {}).await.unwrap();
     let mut text = export(&source, Selection::default()).await;
     source.kill().await;
@@ -343,12 +372,57 @@ async fn pending_work_runs_after_the_import() {
     let mut line: Value = serde_json::from_str(records(&text)[0]).unwrap();
     (line["payload"]["due"], line["payload_hex"]) = (json!(0), Value::Null);
     text = format!("{line}\n{}", added("paid", 1));
-    assert_eq!(import(&target, &text).await.unwrap().events, 2);
-    sleep(secs(10)).await;
-    assert_eq!(total(&target, "paid").await, 8);
-    assert_eq!(import(&target, &text).await.unwrap().skipped, 2);
-    sleep(secs(10)).await;
-    assert_eq!(total(&target, "paid").await, 8);
+    let report = import(&target, &text).await.unwrap();
+    assert_eq!((report.events, report.paused), (2, 1));
+    assert!(!export(&target, Selection::default()).await.contains("duractor.import"));
+    target.kill().await;
+
+    let target = start(&home, EntitySettings::default()).await;
+    target.entity::<Samples>("own").unwrap().ask(Pay {}).await.unwrap();
+    sleep(secs(600)).await;
+    assert_eq!(total(&target, "paid").await, 8, "only the cluster's own work runs");
+    assert!(target.is_imported_work_paused().await.unwrap() && target.resume_work().await.unwrap());
+    sleep(secs(20)).await;
+    assert_eq!(total(&target, "paid").await, 15);
+    let report = import(&target, &text).await.unwrap();
+    assert_eq!((report.skipped, report.paused), (2, 0));
+    assert!(!target.is_imported_work_paused().await.unwrap());
+
+    line["key"] = json!("later");
+    assert_eq!(import(&target, line.to_string()).await.unwrap().paused, 1);
+    sleep(secs(20)).await;
+    assert_eq!(total(&target, "paid").await, 15, "a later import is paused again");
+}
+
+#[tokio::test(start_paused = true)]
+async fn work_in_an_imported_snapshot_waits_until_it_is_resumed() {
+    struct Past;
+    impl duractor_journal::env::Clock for Past {
+        fn now(&self) -> Timestamp {
+            Timestamp(1_000)
+        }
+    }
+    let start = async |env| {
+        let debts = Debts(deleting().snapshot_every(1).keep_snapshots(1));
+        let builder = world(3).builder().env(env).register(Account { settings: deleting() });
+        builder.register(debts).start().await.unwrap()
+    };
+    // The source's reminder is overdue in the target.
+    let source =
+        start(duractor::Env { clock: Arc::new(Past), ..duractor::Env::production() }).await;
+    let target = start(duractor::Env::production()).await;
+    for _ in 0..2 {
+        source.entity::<Debts>("d").unwrap().ask(Remind {}).await.unwrap();
+        sleep(secs(1)).await;
+    }
+    let text = export(&source, Selection::default()).await;
+    assert!(text.contains("snapshot_hex") && !text.contains("duractor.remind"), "{text}");
+    assert_eq!(import(&target, &text).await.unwrap().paused, 1);
+    sleep(secs(600)).await;
+    assert_eq!(total(&target, "paid").await, 0);
+    target.resume_work().await.unwrap();
+    sleep(secs(20)).await;
+    assert_eq!(total(&target, "paid").await, 7);
 }
 
 #[tokio::test(start_paused = true)]

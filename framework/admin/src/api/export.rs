@@ -20,6 +20,9 @@ pub struct Imported {
     pub unchecked: u64,
     /// The lines that were left out because their entity is erased.
     pub erased: u64,
+    /// The entities whose pending work is paused until an operator resumes it.
+    #[serde(default)]
+    pub paused: u64,
     /// Up to 100 lines that cannot be imported. Only a request with `step` has any.
     pub bad_lines: Vec<RejectedLine>,
 }
@@ -39,6 +42,7 @@ impl From<ImportReport> for Imported {
         let ImportReport { events, snapshots, skipped, uncompared, unchecked, erased, .. } = report;
         let line = |BadLine { line, reason, .. }| RejectedLine { line, reason };
         let bad_lines = report.bad_lines.into_iter().map(line).collect();
-        Self { events, snapshots, skipped, uncompared, unchecked, erased, bad_lines }
+        let paused = report.paused;
+        Self { events, snapshots, skipped, uncompared, unchecked, erased, paused, bad_lines }
     }
 }

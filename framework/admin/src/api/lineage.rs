@@ -17,6 +17,9 @@ pub struct LineageStatus {
     pub restore_point_ms: Option<u64>,
     /// Whether deliveries, reminders and schedules wait for an operator to resume them.
     pub work_paused: bool,
+    /// Whether the pending work of imported entities waits for an operator to resume it.
+    #[serde(default)]
+    pub imported_work_paused: bool,
     /// The cluster's role among its sites. Only the primary runs that work.
     #[serde(default)]
     pub site_role: SiteRole,

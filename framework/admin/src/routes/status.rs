@@ -283,6 +283,7 @@ pub(crate) async fn collect(context: &Shared) -> Result<Status, ApiError> {
     let site_rejects = views.nodes.iter().all(|view| !view.ready)
         && matches!(node.readiness(), Err(NotReady::SiteUnconfirmed | NotReady::SiteFenced));
     let serves = !site_rejects && shards.iter().all(|shard| shard.leader.is_some());
+    let imported_work_paused = serves && node.is_imported_work_paused().await.unwrap_or(false);
     let health = match (serves, problems.is_empty()) {
         (true, true) => Health::Healthy,
         (true, false) => Health::Degraded,
@@ -307,7 +308,7 @@ pub(crate) async fn collect(context: &Shared) -> Result<Status, ApiError> {
         shards,
         problems,
         rebalance: own.and_then(|own| own.balance).map(rebalance_status),
-        lineage: lineage_status(node),
+        lineage: lineage_status(node, imported_work_paused),
         site: None,
         splitting: node.cluster().and_then(Cluster::splitting).map(|shard| shard.0),
         pending_erasures: views.nodes.iter().map(|view| view.pending_erasures).sum(),

@@ -103,28 +103,33 @@ async fn empty_node_waits_until_the_store_has_answered() {
     }
 }
 
+/// Starts three nodes, and waits for their first backup.
+async fn cluster(site: &Site) -> Vec<Node> {
+    let addresses = Vec::from_iter(free_addresses(3).unwrap().iter().map(ToString::to_string));
+    let start = async |at: usize| {
+        let config = Loader::new()
+            .set("node.number", (at + 1).to_string())
+            .set("node.data_dir", site.path(at.to_string()).display().to_string())
+            .set("net.listen", &addresses[at])
+            .set("net.insecure", "true")
+            .set("discovery.seeds", addresses.join(","))
+            .set("cluster.bootstrap_expect", "3")
+            .set("cluster.shards", "2");
+        Node::clustered(config.load().unwrap()).register(Notes::<KEPT>).start().await.unwrap()
+    };
+    let nodes = join_all((0..3).map(start)).await;
+    let backups = Vec::from_iter(nodes.iter().map(|it| site.back_up(it)));
+    eventually(async || backups[0].create().await.is_ok()).await;
+    eventually(async || nodes[0].cluster().unwrap().status().failures_survived == 1).await;
+    nodes
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_that_stops_together_or_node_by_node_keeps_every_write() {
     for is_together in [true, false] {
         let mut site = Site::new();
         site.settings.interval_ms = 3_600_000;
-        let addresses = Vec::from_iter(free_addresses(3).unwrap().iter().map(ToString::to_string));
-        let start = async |at: usize| {
-            let config = Loader::new()
-                .set("node.number", (at + 1).to_string())
-                .set("node.data_dir", site.path(at.to_string()).display().to_string())
-                .set("net.listen", &addresses[at])
-                .set("net.insecure", "true")
-                .set("discovery.seeds", addresses.join(","))
-                .set("cluster.bootstrap_expect", "3")
-                .set("cluster.shards", "2");
-            Node::clustered(config.load().unwrap()).register(Notes::<KEPT>).start().await.unwrap()
-        };
-        let nodes = join_all((0..3).map(start)).await;
-        let backups = Vec::from_iter(nodes.iter().map(|it| site.back_up(it)));
-        eventually(async || backups[0].create().await.is_ok()).await;
-        eventually(async || nodes[0].cluster().unwrap().status().failures_survived == 1).await;
-
+        let nodes = cluster(&site).await;
         let mut written = 0;
         let mut write = async |node: &Node| {
             for key in ["a", "b", "c", "d"] {
@@ -152,4 +157,38 @@ async fn cluster_that_stops_together_or_node_by_node_keeps_every_write() {
         }
         node.shutdown().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cluster_that_stops_node_by_node_under_traffic_keeps_every_write() {
+    let mut site = Site::new();
+    site.settings.interval_ms = 3_600_000;
+    let nodes = cluster(&site).await;
+    let acknowledged = Mutex::new(Vec::new());
+    let write = async |writer: usize| {
+        for number in 0.. {
+            let key = format!("{writer}-{number}");
+            match ask::<KEPT>(&nodes[2], &key, "text").await {
+                Ok(_) => acknowledged.lock().unwrap().push(key),
+                Err(_) => tokio::task::yield_now().await,
+            }
+        }
+    };
+    let stop = async {
+        for node in &nodes[..2] {
+            let before = acknowledged.lock().unwrap().len();
+            eventually(async || acknowledged.lock().unwrap().len() >= before + 20).await;
+            node.try_shutdown().await.unwrap();
+        }
+    };
+    tokio::select! {
+        _ = join_all((0..4).map(write)) => unreachable!("the writers never end"),
+        () = stop => {}
+    }
+    nodes[2].try_shutdown().await.unwrap();
+    let node = site.restored(Target::Latest, "restored").await;
+    for key in acknowledged.into_inner().unwrap() {
+        assert_eq!(note::<KEPT>(&node, &key, "").await, ["text"], "{key}");
+    }
+    node.shutdown().await;
 }

@@ -295,11 +295,15 @@ fn failure_tolerance(status: &Status) -> Option<Finding> {
 }
 
 fn paused_work(status: &Status) -> Option<Finding> {
-    status.lineage.work_paused.then(|| {
-        let message = format!(
-            "deliveries, reminders and schedules are paused since the restore that began lineage {}",
-            status.lineage.number
-        );
+    let lineage = &status.lineage;
+    (lineage.work_paused || lineage.imported_work_paused).then(|| {
+        let message = match lineage.work_paused {
+            true => format!(
+                "deliveries, reminders and schedules are paused since the restore that began lineage {}",
+                lineage.number
+            ),
+            false => "the pending work of imported entities is paused".to_owned(),
+        };
         let remedy = "check what they would repeat, then run `duractor work resume`";
         Check::PausedWork.found(Warning, None, message, remedy)
     })

@@ -178,6 +178,13 @@ fn show(out: &Output, report: &ImportReport, dry_run: bool) {
         true => format!("Dry run: would import {written}, and skip {skipped}."),
         false => format!("Imported {written}, and skipped {skipped}."),
     });
+    if report.paused > 0 {
+        out.line(format!(
+            "Entities whose pending deliveries, reminders and calls are paused: {}. Run `duractor \
+             work resume` if that work should run in this cluster.",
+            report.paused
+        ));
+    }
     for (lines, warning) in [
         (report.erased, "left out, because the entity is erased"),
         (report.uncompared, "skipped without a comparison, because the cluster has deleted it"),

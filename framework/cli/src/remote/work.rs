@@ -1,4 +1,4 @@
-//! The work that a restore has paused, and the lineage that it began.
+//! The work that a restore or an import has paused, and the lineage.
 
 use clap::Subcommand;
 use duractor_admin::api::{LineageStatus, SiteRole};
@@ -10,7 +10,7 @@ use crate::{client::Route, failure::Result, output::Output, text::time};
 pub(crate) enum WorkCommand {
     /// Show whether the work is paused; this is the default
     Status,
-    /// Start the paused deliveries, reminders and schedules; they cannot be paused again
+    /// Start the paused deliveries, reminders and schedules of a restore or an import
     Resume(Why),
 }
 
@@ -36,6 +36,9 @@ pub(super) fn lineage_fields(it: &LineageStatus) -> [(&'static str, String); 2] 
     };
     let work = match (it.site_role, it.work_paused) {
         (_, true) => "paused: deliveries, reminders and schedules wait for `duractor work resume`",
+        _ if it.imported_work_paused => {
+            "paused in imported entities: their pending work waits for `duractor work resume`"
+        }
         (SiteRole::Primary, false) => "running",
         (SiteRole::Paused, false) => "stopped for a switchover",
         (_, false) => "stopped, because this site is not the primary",

@@ -1,4 +1,4 @@
-//! The commands for a restored node whose work is paused.
+//! The commands for work that a restore or an import has paused.
 
 use duractor::{
     Env, Timestamp,
@@ -29,5 +29,24 @@ async fn paused_work_is_shown_until_it_is_resumed() {
     served.run("work status").await.exits(0).says("running");
     served.run("doctor").await.says("ok       paused-work").says("skipped  backups");
     served.run("audit list").await.says("checked");
+    served.node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn imported_work_is_shown_until_it_is_resumed() {
+    let served = standalone(&[]).await;
+    // A reminder that is due in the year 3000.
+    let call = json!({ "command": "Note", "version": 1, "payload": [] });
+    let due = 32_503_680_000_000_u64;
+    let payload = json!({ "name": "n", "id": 1, "due": due, "every_ms": 0, "call": call });
+    let line =
+        json!({ "kind": "notes", "key": "a", "name": "duractor.remind", "payload": payload });
+    fs::write(served.dir.path().join("lines"), line.to_string()).unwrap();
+    served.run("import lines").await.exits(0).says("are paused: 1. Run `duractor work resume`");
+    served.run("status").await.exits(0).says("paused in imported entities");
+    served.run("doctor").await.exits(7).says("run `duractor work resume`");
+    served.run("metrics").await.says("duractor_work_paused 1");
+    served.run("work resume").await.exits(0).says("are resumed");
+    served.run("work status").await.exits(0).says("running");
     served.node.shutdown().await;
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Reserved, Section, SystemState};
+use super::{Reserved, Section, SystemState, imported::IMPORT_KEY};
 use crate::entity::metadata::{Entries, Metadata};
 
 /// This type is stored, so its fields must stay in this order.
@@ -38,6 +38,12 @@ impl Reserved {
 impl SystemState {
     /// Applies the metadata with which an event is stored.
     pub(crate) fn inherit(&mut self, event: &Reserved, stored: &Entries) {
+        if let Some(import) = stored.get(IMPORT_KEY).and_then(|it| it.parse().ok()) {
+            self.note_import(event, import);
+            let mut others = stored.clone();
+            others.remove(IMPORT_KEY);
+            return self.inherit(event, &others);
+        }
         let Inherited { deliveries, calls, prepared, shared } =
             &mut self.parts.get_or_insert_default().inherited;
         match event {

@@ -17,6 +17,7 @@
 //! | `timetable` | the index of reminders or calls by their due times |
 //! | `deletion` | whether the entity is deleted |
 //! | `held` | the preparation of an undecided transaction |
+//! | `imported` | the work that an import has brought |
 //! | `inherited` | the metadata of deliveries, of calls and of that preparation |
 //!
 //! To store something new, add a variant of [`Reserved`], a component with its [`Section`], and a
@@ -26,6 +27,7 @@ pub(crate) mod activities;
 mod call;
 pub(crate) mod deletion;
 mod held;
+pub(crate) mod imported;
 pub(crate) mod inbox;
 mod inherited;
 pub(crate) mod outbox;
@@ -43,6 +45,7 @@ use self::{
     activities::{Activities, CallKey, Details, FailedAttempt, PendingCall, Sender, Stop, Waiter},
     deletion::LastDeletion,
     held::Preparations,
+    imported::Imported,
     inbox::{Inbox, LastDelivery},
     inherited::Inherited,
     outbox::{DeadLetter, Outbox, Pending},
@@ -171,6 +174,8 @@ enum Section {
     /// Follows `Activities`.
     #[event(name = "call-details")]
     CallDetails { details: Vec<(u64, Details)> },
+    #[event(name = "imported")]
+    Imported { imported: Imported },
 }
 
 /// An encoded section: its name, version and fields.
@@ -201,6 +206,7 @@ struct Parts {
     inherited: Inherited,
     deletion: Option<LastDeletion>,
     clock: Option<Box<Clock>>,
+    imported: Option<Box<Imported>>,
 }
 
 impl SystemState {
@@ -373,6 +379,7 @@ impl SystemState {
         sections.extend(parts.deletion.map(deletion));
         sections.extend(self.clock().map(|clock| Section::Sites { clock: clock.clone() }));
         sections.extend(self.metadata_section());
+        sections.extend(self.import_section());
         let packed = sections.iter().map(|section| {
             let schema = section.schema();
             Ok((schema.name.to_owned(), schema.version, section.encode()?))
@@ -413,6 +420,7 @@ impl SystemState {
                         }
                     }
                     Section::Metadata { inherited } => parts.inherited = inherited,
+                    Section::Imported { imported } => parts.imported = Some(Box::new(imported)),
                     Section::Sites { clock } => parts.clock = Some(Box::new(clock)),
                     Section::Deletion { at, marked } => {
                         parts.deletion = Some(LastDeletion { at, marked });

@@ -132,7 +132,9 @@ fn section_encodings_are_stable() {
     traced.set_shared_metadata(entries("s"));
     let metadata = "010701016b0164010801016b016301016b017001016b0173";
     let details = vec![(7, Details { checkpoint: Some("1".into()), ..Details::default() })];
+    let imported = Imported { import: 1, delivery: 2, reminder: 3, call: 4 };
     golden::<Section>(&[
+        (&[Section::Imported { imported }], "imported", 1, "01020304"),
         (&[Section::CallDetails { details }], "call-details", 1, "010700000000010131"),
         (&[traced.metadata_section().unwrap()], "metadata", 1, metadata),
         (&[Section::Waiters { waiters }], "waiters", 1, "01070157010101016b01310801016401016b0176"),

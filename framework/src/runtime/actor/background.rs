@@ -445,7 +445,8 @@ impl Incarnation {
             if let Entry::Vacant(free) = inner.running.entry(work_item.clone()) {
                 let (mailbox, turns) = (self.mailbox.clone(), inner.turns.clone());
                 let metadata = core.meta().delivery_metadata(number);
-                let work = deliver(mailbox, turns, (number, pending.clone()), metadata);
+                let import = core.meta().imported().and_then(|it| it.of_delivery(number));
+                let work = deliver(mailbox, turns, (number, pending.clone()), metadata, import);
                 free.insert(begin(&self.mailbox, self.generation, work_item, work));
             }
         }
@@ -475,7 +476,8 @@ impl Incarnation {
                 mailbox.notice(generation, notice);
             };
             let command = (reminder.call.clone(), core.meta().shared_metadata());
-            let work = remind(self.mailbox.clone(), id, name.clone(), command, failing);
+            let import = core.meta().imported().and_then(|it| it.of_reminder(id));
+            let work = remind(self.mailbox.clone(), id, name.clone(), command, import, failing);
             let task = begin(&self.mailbox, generation, work_item.clone(), work);
             inner.running.insert(work_item, task);
             inner.awaited = Some(id);
@@ -521,6 +523,7 @@ impl Incarnation {
                     call: call.clone(),
                     metadata: core.meta().call_metadata(number),
                     control,
+                    import: core.meta().imported().and_then(|it| it.of_call(number)),
                 });
                 let task = begin(&mailbox, self.generation, work_item.clone(), work);
                 inner.running.insert(work_item, task);

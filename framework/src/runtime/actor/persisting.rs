@@ -52,13 +52,21 @@ impl Incarnation {
         let shared = &self.mailbox.kind.shared;
         let (mailbox, generation) = (self.mailbox.clone(), self.generation);
         let copy = shared.feeds.copy(&batch);
+        let (admitted, refusal) = match shared.write_gate.admit(self.mailbox.shard()) {
+            Ok(admitted) => (Some(admitted), None),
+            Err(error) => (None, Some(error)),
+        };
         let done = move |result: Result<Appended, _>| {
+            drop(admitted);
             mailbox.kind.shared.commits.clone().pass(Box::new(move || {
                 let commit = copy.zip(result.as_ref().ok().copied());
                 mailbox.kind.shared.feeds.written(&mailbox.id, commit);
                 mailbox.notice(generation, Notice::Batch { last, result: result.map(|_| ()) });
             }));
         };
+        if let Some(error) = refusal {
+            return done(Err(error));
+        }
         if early {
             let mailbox = self.mailbox.clone();
             let on_disk = move || mailbox.notice(generation, Notice::OnDisk { last });

@@ -41,6 +41,7 @@ use crate::{
     runtime::{
         dispatch::dispatch,
         failing_work::{WorkKey, WorkName},
+        imported_work,
         mailbox::{Mailbox, WorkOutcome},
         node_context::NodeContext,
         system_commands::note,
@@ -66,6 +67,8 @@ pub(crate) struct CallWork {
     pub(crate) call: PendingCall,
     pub(crate) metadata: Metadata,
     pub(crate) control: Arc<CallControl>,
+    /// The import that has brought the call.
+    pub(crate) import: Option<u64>,
 }
 
 /// The state that an entity shares with the task of a call.
@@ -153,19 +156,29 @@ impl Default for DeliveryLimits {
     }
 }
 
-/// Waits while a restore has paused the work of application entities, which may be passivated
-/// meanwhile. Returns `false` if the node stops first.
-pub(crate) async fn may_begin(mailbox: &Mailbox) -> bool {
+/// Waits while a restore has paused the work of application entities, or the work is from an
+/// `import` that is paused. The entity may be passivated meanwhile. Returns `false` if the node
+/// stops first.
+pub(crate) async fn may_begin(mailbox: &Mailbox, import: Option<u64>) -> bool {
     let shared = &mailbox.kind.shared;
     let epoch = mailbox.hold().and_then(|hold| hold.epoch());
-    if !shared.lineage.holds_work(epoch) || is_reserved(mailbox.id.kind()) {
+    let is_held = shared.lineage.holds_work(epoch) && !is_reserved(mailbox.id.kind());
+    if !is_held && import.is_none() {
         return true;
     }
+    let resumed = Box::pin(async {
+        if is_held {
+            shared.lineage.settled().await;
+        }
+        if let Some(import) = import {
+            imported_work::resumed(shared, import).await;
+        }
+    });
     let _guard = BackoffGuard::begin(&mailbox.backing_off);
     tokio::select! {
         biased;
         () = shared.closing() => false,
-        () = shared.lineage.settled() => true,
+        () = resumed => true,
     }
 }
 
@@ -175,8 +188,9 @@ pub(super) async fn deliver(
     turns: Arc<DeliveryLimits>,
     (number, pending): (u64, Pending),
     metadata: Metadata,
+    import: Option<u64>,
 ) -> WorkOutcome {
-    if !may_begin(&mailbox).await {
+    if !may_begin(&mailbox, import).await {
         return WorkOutcome::Ended;
     }
     let settings = mailbox.kind.settings();
@@ -259,9 +273,10 @@ pub(super) async fn remind(
     id: u64,
     name: String,
     command: (Call, Metadata),
+    import: Option<u64>,
     on_failure: impl Fn() + Sync,
 ) -> WorkOutcome {
-    if !may_begin(&mailbox).await {
+    if !may_begin(&mailbox, import).await {
         return WorkOutcome::Ended;
     }
     tracing::debug!(entity = %mailbox.id, name, "a reminder is due");

@@ -13,6 +13,7 @@ use crate::{
     net::link::{LinkTraffic, TrafficPeer},
     runtime::{
         encryption::EncryptionStatus,
+        imported_work::ImportWatch,
         node_context::{AllKinds, NodeContext},
     },
 };
@@ -98,7 +99,7 @@ pub(super) fn all(
     out.gauge(names::NODE_FAILED, shared.has_failed());
     let lineage = shared.lineage.state();
     out.gauge(names::LINEAGE, shared.current_lineage().number());
-    out.gauge(names::WORK_PAUSED, lineage.paused);
+    out.gauge(names::WORK_PAUSED, lineage.paused || shared.state::<ImportWatch>().was_paused());
     let status = cluster.map(Cluster::status);
     if let Some(status) = &status {
         members(&mut out, status);

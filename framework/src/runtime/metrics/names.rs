@@ -102,7 +102,7 @@ names! {
     NODE_FAILED = "duractor_node_failed": "1 if the node has stopped and must be restarted.";
     LINEAGE = "duractor_lineage": "The number of the data's lineage; 0 for the original one.";
     WORK_PAUSED = "duractor_work_paused":
-        "1 if a restore has paused deliveries, reminders and schedules.";
+        "1 if work is paused after a restore or an import.";
     SITE_PRIMARY = "duractor_site_primary": "1 if the cluster is the primary site.";
     SITE_FENCED = "duractor_site_fenced": "1 if a forced promotion has fenced the site.";
     SITE_LAG = "duractor_site_lag_seconds":

@@ -39,7 +39,7 @@ use crate::{
 
 pub(super) async fn run(work: CallWork) -> WorkOutcome {
     let CallWork { mailbox, call, .. } = &work;
-    if !may_begin(mailbox).await {
+    if !may_begin(mailbox, work.import).await {
         return WorkOutcome::Ended;
     }
     let runners = mailbox.kind.shared.state::<Runners>();

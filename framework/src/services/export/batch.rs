@@ -20,7 +20,7 @@ use super::{
 use crate::{
     codec::nesting::{MAX_DEPTH, with_max_depth},
     entity::error::AskError,
-    runtime::node_context::NodeContext,
+    runtime::{imported_work, node_context::NodeContext},
     services::schemas::StoredSchemas,
 };
 
@@ -56,6 +56,9 @@ pub(crate) async fn import_batch(
     let (parts, mut report) = prepared.await.ok_or(AskError::ShuttingDown)?;
     if step != ImportStep::Check && !report.bad_lines.is_empty() {
         return Ok(report);
+    }
+    if parts.values().flatten().flat_map(|part| &part.streams).any(Stream::may_have_work) {
+        shared.check_level(imported_work::LEVEL)?;
     }
     let send = |(shard, parts)| send(shared, step, parts).map(move |sent| (shard, sent)).boxed();
     let asks: Vec<_> = parts.into_iter().map(send).collect();

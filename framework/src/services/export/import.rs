@@ -33,8 +33,8 @@ pub enum ImportStep {
     Check,
     /// Writes the lines that the cluster does not have.
     Write,
-    /// Schedules the entities' pending deliveries and reminders. This comes last, so that no
-    /// delivery reaches an entity that has yet to be imported.
+    /// Schedules the entities' pending work, which stays paused until an operator resumes it. This
+    /// comes last, so that no delivery reaches an entity that has yet to be imported.
     Wake,
 }
 

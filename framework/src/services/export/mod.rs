@@ -42,6 +42,7 @@ pub use self::{
 };
 use crate::{
     runtime::{
+        imported_work::{ImportWatch, Imports},
         inbound::RateLimit,
         metrics::names,
         service::{Declarations, Service},
@@ -66,6 +67,8 @@ impl Service for ExportService {
     fn declare(&self, node: &mut Declarations) {
         node.command(ClientAccess::Denied, RateLimit::Counted, owner::inbound);
         node.state(Transfers::default());
+        node.kind(Imports);
+        node.state(ImportWatch::default());
         node.metrics.push(|out, shared| {
             let transfers = shared.state::<Transfers>();
             out.counter(names::EXPORTED, transfers.exported.load(Relaxed));

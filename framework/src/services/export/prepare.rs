@@ -19,7 +19,7 @@ use crate::{
         erased_effect::panic_text,
         error::AskError,
         state_machine::image,
-        system_state::{Reserved, is_reserved},
+        system_state::{Reserved, imported::IMPORT_KEY, is_reserved},
     },
     runtime::{actor::detached, mailbox::EntityRegistry, node_context::NodeContext},
     services::schemas::StoredSchemas,
@@ -110,7 +110,9 @@ impl Preparer {
             }
         });
         let mut tags = fields.tags()?;
-        let metadata = fields.metadata()?;
+        let mut metadata = fields.metadata()?;
+        // A dump shows the number of an earlier import.
+        metadata.as_mut().and_then(|it| it.remove(IMPORT_KEY));
         (given.tags, given.metadata) = (tags.is_some(), metadata.is_some());
         if is_reserved(name) {
             Reserved::decode(name, version, &bytes).map_err(|it| it.to_string())?;

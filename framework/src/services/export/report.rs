@@ -46,6 +46,9 @@ pub struct ImportReport {
     pub unchecked: u64,
     /// The lines that were left out because their entity is erased.
     pub erased: u64,
+    /// The entities whose pending deliveries, reminders and calls wait for
+    /// [`Node::resume_work`](crate::Node::resume_work). A dry run does not count them.
+    pub paused: u64,
     /// Up to 100 lines that cannot be imported, in order. Only the report of a batch has any.
     pub bad_lines: Vec<BadLine>,
 }
@@ -68,6 +71,7 @@ impl ImportReport {
         self.uncompared += other.uncompared;
         self.unchecked += other.unchecked;
         self.erased += other.erased;
+        self.paused += other.paused;
         other.bad_lines.into_iter().for_each(|bad| self.reject(bad.line, bad.reason));
     }
 }

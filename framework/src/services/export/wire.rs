@@ -16,7 +16,10 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     Command,
-    entity::error::AskError,
+    entity::{
+        error::AskError,
+        system_state::imported::{IMPORT_KEY, creates_work},
+    },
     runtime::{dispatch, node_context::NodeContext, wakeups::shard_address},
     support::task::deadline,
 };
@@ -100,6 +103,14 @@ pub(super) struct Stream {
     pub(super) entries: Vec<Entry>,
 }
 
+impl Stream {
+    /// Returns whether the items can leave work pending.
+    pub(super) fn may_have_work(&self) -> bool {
+        let mut events = self.entries.iter().map(|entry| entry.item.event.as_ref());
+        events.any(|event| event.is_none_or(|event| creates_work(&event.name)))
+    }
+}
+
 /// An imported item.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Entry {
@@ -120,7 +131,8 @@ pub(super) struct Given {
 impl Item {
     pub(super) fn of_record(record: EventRecord) -> Self {
         let EventRecord { seq, timestamp, request, event, .. } = record;
-        let NewEvent { name, schema_version, tags, metadata, payload } = event;
+        let NewEvent { name, schema_version, tags, mut metadata, payload } = event;
+        metadata.remove(IMPORT_KEY);
         let request = request.map(|request| (request.id, request.reply));
         let event = Some(Details { name, tags, metadata, request });
         Self { seq, ahead: 0, at: timestamp, version: schema_version, bytes: payload, event }

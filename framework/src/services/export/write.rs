@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use duractor_journal::{EntityId, JournalError, Seq, ShardId, Term, erasure::is_erased};
 use duractor_snapshot::{Retention, Saved, Snapshot};
 use futures_util::{FutureExt, StreamExt, TryStreamExt, future::join_all, stream};
@@ -21,12 +22,18 @@ use super::{
     wire::Stream,
 };
 use crate::{
+    BoxError,
     entity::{
         error::AskError,
         state_machine::image,
-        system_state::{SystemState, is_reserved},
+        system_state::{
+            SystemState,
+            imported::{IMPORT_KEY, creates_work},
+            is_reserved,
+        },
     },
     runtime::{
+        imported_work,
         mailbox::Suspension,
         node_context::{NodeContext, OwnershipGuard},
     },
@@ -96,11 +103,22 @@ pub(super) async fn write(
     let _turn = importing.ok_or(AskError::ShuttingDown)?.lock().await;
     let epoch = owned.hold.epoch().ok_or(AskError::NotOwner { shard, leader: None })?;
     admit(shared, shard, &streams)?;
+    let import = match streams.iter().any(Stream::may_have_work) {
+        true => imported_work::check(shared, None).await?.next,
+        false => 0,
+    };
     let suspending: Vec<_> = streams.iter().map(|it| suspend(shared, shard, it).boxed()).collect();
     let _suspended = join_all(suspending).await.into_iter().collect::<Result<Vec<_>, _>>()?;
-    let Plan { snapshots, records, report } = plan::all(shared, streams, false).await?;
+    let Plan { mut snapshots, mut records, report } = plan::all(shared, streams, false).await?;
     if !report.bad_lines.is_empty() {
         return Ok(ImportReport { bad_lines: report.bad_lines, ..ImportReport::default() });
+    }
+    for record in records.iter_mut().filter(|it| creates_work(&it.event.name)) {
+        record.event.metadata.insert(IMPORT_KEY.into(), import.to_string());
+    }
+    for (Snapshot { entity, state, .. }, _) in &mut snapshots {
+        let failed = |reason| AskError::unavailable(shard, format!("{entity}: {reason}"));
+        *state = with_import(state, import).map_err(failed)?;
     }
     let _handoff_waits = OwnershipGuard::enter(shared, shard);
     if !owned.hold.is_held(epoch) {
@@ -114,6 +132,20 @@ pub(super) async fn write(
     }
     transfers.imported.fetch_add(report.events, Relaxed);
     Ok(report)
+}
+
+/// Returns a snapshot whose pending work belongs to an import.
+fn with_import(snapshot: &Bytes, import: u64) -> Result<Bytes, BoxError> {
+    let image::Parts { system, state, .. } = image::split(image::generation(snapshot).1)?;
+    // An image ends with the system state and the state.
+    let replaced = postcard::to_allocvec(&system)?.len() + state.len();
+    let mut system = SystemState::unpack(system)?;
+    system.set_import(import);
+    if system.pending_import().is_none() {
+        return Ok(snapshot.clone());
+    }
+    let start = &snapshot[..snapshot.len() - replaced];
+    Ok([start, &postcard::to_allocvec(&system.pack()?)?, state].concat().into())
 }
 
 /// Suspends a stream's entity, unless it has all of the stream's sequence numbers.
@@ -211,25 +243,38 @@ async fn skip_to(
     skipped.map_err(|error| failed(shared, shard, error))
 }
 
-/// Adds the entities that have pending deliveries, reminders or transactions to the wakeup index.
+/// Adds the entities that have pending deliveries, reminders or transactions to the wakeup index,
+/// and records that their work is paused.
 pub(super) async fn wake(
-    shared: &NodeContext,
+    shared: &Arc<NodeContext>,
     shard: ShardId,
     entities: Vec<EntityId>,
 ) -> Result<ImportReport, AskError> {
     let entries: Vec<_> = entities.into_iter().map(|it| enter(shared, shard, it).boxed()).collect();
-    stream::iter(entries).buffered(WAKEUPS_AT_ONCE).try_collect::<()>().boxed().await?;
-    Ok(ImportReport::default())
+    let imports: Vec<_> =
+        stream::iter(entries).buffered(WAKEUPS_AT_ONCE).try_collect().boxed().await?;
+    let mut report = ImportReport::default();
+    if let Some(newest) = imports.iter().flatten().max().copied() {
+        let next = imported_work::check(shared, Some(newest)).await?.next;
+        report.paused = imports.iter().flatten().filter(|import| **import >= next).count() as u64;
+    }
+    Ok(report)
 }
 
-async fn enter(shared: &NodeContext, shard: ShardId, entity: EntityId) -> Result<(), AskError> {
+/// Returns the import that has brought the entity's pending work.
+async fn enter(
+    shared: &NodeContext,
+    shard: ShardId,
+    entity: EntityId,
+) -> Result<Option<u64>, AskError> {
     if is_erased(&*shared.journal, &entity).await.map_err(AskError::journal)? {
-        return Ok(());
+        return Ok(None);
     }
-    let due = system_state(shared, &entity).await.map(|state| state.due());
-    let due = due.map_err(|reason| AskError::unavailable(shard, format!("{entity}: {reason}")))?;
-    let (Some(due), Some(wakeups)) = (due, shared.wakeups.get()) else { return Ok(()) };
+    let work = system_state(shared, &entity).await.map(|it| (it.due(), it.pending_import()));
+    let (due, import) =
+        work.map_err(|reason| AskError::unavailable(shard, format!("{entity}: {reason}")))?;
+    let (Some(due), Some(wakeups)) = (due, shared.wakeups.get()) else { return Ok(None) };
     let (sender, entered) = oneshot::channel();
     wakeups.enter(&entity, shard, Some(due), false, Box::new(|result| drop(sender.send(result))));
-    entered.await.unwrap_or(Err(AskError::ShuttingDown))
+    entered.await.unwrap_or(Err(AskError::ShuttingDown)).map(|()| import)
 }

@@ -210,7 +210,9 @@ pub(crate) async fn system_state(
                 if is_reserved(&event.name) {
                     let events =
                         Reserved::decode(&event.name, event.schema_version, &event.payload);
+                    let metadata = event.metadata;
                     for event in events.map_err(|error| format!("event {seq}: {error}"))? {
+                        state.inherit(&event, &metadata);
                         state.apply(event, record.timestamp, &settings);
                     }
                 }

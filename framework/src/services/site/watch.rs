@@ -27,12 +27,13 @@ use crate::{
         },
         txn_coordinator::COORDINATOR,
     },
-    runtime::node_context::NodeContext,
+    runtime::{imported_work::IMPORTS_KIND, node_context::NodeContext},
     services::erasure::state::Sites,
 };
 
 /// The framework's kinds that belong to the application's data and not to one cluster.
-const SHARED_KINDS: [&str; 8] = [
+const SHARED_KINDS: [&str; 9] = [
+    IMPORTS_KIND,
     COORDINATOR,
     "duractor.lock",
     "duractor.semaphore",

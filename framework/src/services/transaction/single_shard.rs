@@ -361,9 +361,14 @@ async fn write(
         waiting.push((batch.is_some(), settle, reply_result));
         batches.extend(batch);
     }
-    let mut written = match batches.first().map(|batch| batch.entity.clone()) {
+    let first = batches.first().map(|batch| batch.entity.clone());
+    let append = |shard| async move {
+        let _admitted = shared.write_gate.admit(shard)?;
+        shared.feeds.append_all(&*shared.journal, batches).await
+    };
+    let mut written = match first {
         None => Vec::new(),
-        Some(first) => match shared.feeds.append_all(&*shared.journal, batches).await {
+        Some(first) => match append(shared.map.of(&first)).await {
             Ok(written) => written,
             Err(error) => {
                 let culprit = named_entity(&error).unwrap_or(&first);

@@ -65,7 +65,8 @@ async fn imported_delivery_cannot_leave_its_tenant() {
     assert_eq!(lines[0]["name"], "duractor.deliver");
     let [acme, _, default] = tenants(&target);
     acme.import(import(&lines)).await.unwrap();
-    settle().await;
+    target.resume_work().await.unwrap();
+    sleep(secs(20)).await;
     assert_eq!(read(&default, "to").await, [""; 0]);
     assert_eq!(acme.entity::<Notebook>("from").unwrap().pending_work().await.unwrap().dead, 1);
 }

@@ -88,6 +88,12 @@ mod slow {
 
     #[test]
     #[ignore = "slow; .ci/full runs it"]
+    fn nodes_without_lasting_disks_archive_every_write() {
+        run_plan_of("stop-skips-archive");
+    }
+
+    #[test]
+    #[ignore = "slow; .ci/full runs it"]
     fn witness_that_goes_back_lets_one_node_continue() {
         run_plan_of("old-record-accepted");
     }

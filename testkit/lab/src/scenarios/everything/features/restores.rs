@@ -68,35 +68,26 @@ impl Feature for Restores {
 
 /// Shuts all nodes down, together or in turn, and starts them on empty disks, where they restore
 /// themselves. The second round stops them right after their first writes.
-///
-/// A singleton can write while the nodes stop in turn. The last node must then report that it cannot
-/// archive, and the operator keeps the disks.
 async fn restart_on_new_disks(swarm: &Swarm, mut rng: Rng) -> Checked {
     for _ in 0..2 {
         let old = swarm.primary();
         swarm.write(&[0, 1, 3], &mut rng).await?;
-        let stop = async |id: NodeId, may_fail: bool| {
-            let Some((process, node)) = old.process(id) else { return Ok(true) };
+        let stop = async |id: NodeId| {
+            let Some((process, node)) = old.process(id) else { return Ok(()) };
             process.stopping.store(true, Ordering::Relaxed);
             let stopped = old.place(id).call(&process, 2 * RECOVERY, node.try_shutdown()).await;
             old.shut_down(id).await;
             match stopped {
-                Some(Ok(())) => Ok(true),
-                Some(Err(duractor::NodeError::NotArchived { .. })) if may_fail => Ok(false),
+                Some(Ok(())) => Ok(()),
                 other => violated(format!("S: the shutdown of node {id} gave {other:?}")),
             }
         };
         let ids = old.ids();
         if rng.chance(0.5) {
-            futures_util::future::try_join_all(ids.iter().map(|id| stop(*id, false))).await?;
+            futures_util::future::try_join_all(ids.iter().map(|id| stop(*id))).await?;
         } else {
-            for (earlier, id) in ids.iter().enumerate() {
-                let has_lost_quorum = 2 * earlier >= ids.len();
-                if !stop(*id, has_lost_quorum).await? {
-                    old.halt();
-                    old.resume().await?;
-                    return swarm.recover(&mut rng).await;
-                }
+            for id in ids {
+                stop(id).await?;
             }
         }
         old.finish().await;
