@@ -12,7 +12,10 @@ CORE = f"/api/v1/namespaces/{NAMESPACE}"
 CHART = DEPLOY / "helm"
 
 # Values, and a part of the error that each must cause.
+PLAINTEXT = {"admin": {"allow_plaintext": True}}
+
 BAD_VALUES = [
+    ({"config": {}}, "unencrypted"),
     ({"replica": 3}, "replica"),
     ({"replicas": 0}, "replicas"),
     ({"storage": {"size": "20GB"}}, "size"),
@@ -91,10 +94,10 @@ def shared_settings(objects):
 
 def check_templates(api):
     for values, error in BAD_VALUES:
-        run_helm("template", "orders", values=values, error=error)
+        run_helm("template", "orders", values={"config": PLAINTEXT} | values, error=error)
     validate = lambda manifests: api.create(NAMESPACE, manifests, "--dry-run=server")
     validate(run_helm("template", "orders", values=OTHER_VALUES))
-    chart = shared_settings(validate(run_helm("template", "orders", values={})))
+    chart = shared_settings(validate(run_helm("template", "orders", values={"config": PLAINTEXT})))
     for ours, theirs in zip(chart, shared_settings(validate(api.kubectl("kustomize", DEPLOY)))):
         assert ours == theirs, f"the chart and the manifests differ:\n{ours}\n{theirs}"
 
@@ -149,7 +152,7 @@ def helm(network):
     api.start_controllers()
     check_templates(api)
     kubelet, issuer = Kubelet(api, network, NAMESPACE), Issuer(api)
-    values = {"args": ["serve", "--listen", "0.0.0.0:8080", "--no-cluster-routes"], "rollout": {"timeoutSeconds": 120}}
+    values = {"args": ["serve", "--listen", "0.0.0.0:8080", "--no-cluster-routes"], "config": PLAINTEXT, "rollout": {"timeoutSeconds": 120}}
     upgrade = lambda error=None, **more: run_helm("upgrade", "orders", values=values | more, error=error)
     address = lambda node: kubelet.nodes[pod(node)].address
     duractor = lambda *arguments: run(
@@ -194,7 +197,7 @@ def helm(network):
     expect_stops("upgrading to three nodes with existing Secrets", 3, 2, 1)
     expect_only_own_keys(api, secrets)
 
-    upgrade(config={"cluster": {"no_such_key": 1}}, rollout={"timeoutSeconds": 3}, error="orders-rollout")
+    upgrade(config=PLAINTEXT | {"cluster": {"no_such_key": 1}}, rollout={"timeoutSeconds": 3}, error="orders-rollout")
     until("node 3 has failed to start", lambda: (it := kubelet.nodes.get(pod(3))) and it.process.poll())
     expect_stops("an upgrade that cannot start", 3)
     run_helm("rollback", "orders")

@@ -11,6 +11,8 @@ x-node: &node
   environment:
     DURACTOR_CONFIG: /etc/orders/orders.toml
     DURACTOR_ADMIN_TOKEN: ${DURACTOR_ADMIN_TOKEN:?set it to a long random token}
+    # Only the proxy's ports leave the containers' own network, and only on loopback.
+    DURACTOR_ADMIN_ALLOW_PLAINTEXT: "true"
   depends_on:
     certs: { condition: service_completed_successfully }
   restart: unless-stopped

@@ -1,4 +1,5 @@
-# Needs cert-manager, and the image from the Dockerfile in a registry:
+# Needs cert-manager, the image from the Dockerfile in a registry, and one of the choices under
+# [admin] in orders.toml:
 #   kubectl create secret generic orders-admin --from-literal=token=$(openssl rand -hex 24)
 #   kubectl apply -k examples/deploy
 apiVersion: kustomize.config.k8s.io/v1beta1

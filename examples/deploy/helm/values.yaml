@@ -25,7 +25,8 @@ service:
 
 # Sections of the configuration file, such as `cluster: { shards: 12 }`. The chart sets the nodes'
 # numbers, directories, addresses, certificates, seeds and founders, and `cluster.name` defaults to
-# NAME. This becomes a ConfigMap, so pass secrets in `env` or `volumes`.
+# NAME. This becomes a ConfigMap, so pass secrets in `env` or `volumes`. Set either
+# `admin.tls_cert` and `admin.tls_key`, or `admin.allow_plaintext` if the network protects tokens.
 config: {}
 
 # The existing Secret whose key `token` holds the admin token. It defaults to NAME-admin.

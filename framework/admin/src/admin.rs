@@ -14,7 +14,7 @@ use axum::{
 };
 use duractor::{
     Env, Node, NodeBuilder,
-    config::{Config, Loader, Reloadable, Watcher},
+    config::{AdminSection, Config, Loader, Reloadable, Watcher},
     restore::Restorer,
 };
 use duractor_backup::{Backup, BackupSetup, site::Site};
@@ -29,7 +29,7 @@ use crate::{
     context::{Context, Policy, Shared},
     dashboard,
     error::{AdminError, ApiError},
-    http::{Bounds, server::serve_with, strangers::Strangers, tls::ServerTls},
+    http::{Bounds, is_loopback, server::serve_with, strangers::Strangers, tls::ServerTls},
     machine::{self, Sample},
     prometheus,
     registry::{Install, Registry, admit, observed},
@@ -128,7 +128,8 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// Returns an error if a setting or one of the files is invalid.
+    /// Returns an error if a setting or one of the files is invalid, or if `admin.listen` is beyond
+    /// loopback with neither TLS nor `admin.allow_plaintext`.
     ///
     /// # Panics
     ///
@@ -136,6 +137,16 @@ impl Admin {
     pub fn new(config: Config) -> Result<Self, AdminError> {
         let users = Users::load(&config.admin)?;
         let tls = ServerTls::load(&config.admin)?;
+        let AdminSection { listen, allow_plaintext, .. } = &config.admin;
+        let is_exposed = listen.rsplit_once(':').is_some_and(|(host, _)| !is_loopback(host));
+        if is_exposed && tls.is_none() && !allow_plaintext {
+            let reason = format!(
+                "{listen} is beyond loopback, so tokens would cross the network unencrypted; set \
+                 admin.tls_cert and admin.tls_key, or admin.allow_plaintext if a proxy or the \
+                 network protects them"
+            );
+            return Err(AdminError::Setting { key: "admin.listen", reason });
+        }
         let backups = BackupSetup::new(&config)?;
         let link = HttpLink::load(&config.site)?.map(Arc::new);
         prometheus::install_recorder();
@@ -189,8 +200,6 @@ impl Admin {
                 "the admin API has no users and rejects all requests except probes; set \
                  DURACTOR_ADMIN_TOKEN or admin.users_file"
             );
-        } else if tls.is_none() && !bound.ip().is_loopback() {
-            tracing::warn!("admin tokens cross the network unencrypted; set admin.tls_cert");
         }
         let reject = |code: ErrorCode, what: &'static str| {
             let context = context.clone();

@@ -1,6 +1,6 @@
 //! The connection to the admin APIs of other sites.
 
-use std::{net::IpAddr, path::PathBuf, time::Duration};
+use std::{path::PathBuf, time::Duration};
 
 use axum::{
     body::{Body, Bytes},
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use crate::{
     api::ErrorBody,
     error::AdminError,
-    http::{Client, ClientTls, client},
+    http::{Client, ClientTls, client, is_loopback},
     webhook::root_cause,
 };
 
@@ -40,10 +40,7 @@ impl HttpLink {
             |key, error: &dyn ToString| AdminError::Setting { key, reason: error.to_string() };
         for peer in &settings.peers {
             let url: Uri = peer.url.parse().map_err(|error| invalid("site.peers", &error))?;
-            let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
-            let is_local =
-                host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-            if url.scheme_str() != Some("https") && !is_local {
+            if url.scheme_str() != Some("https") && !url.host().is_some_and(is_loopback) {
                 tracing::warn!(%peer, "another site's data and the token travel unencrypted; use https");
             }
         }

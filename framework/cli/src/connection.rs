@@ -7,7 +7,7 @@ use std::{
 
 use axum::http::Uri;
 use clap::Args;
-use duractor_admin::http::ClientTls;
+use duractor_admin::http::{ClientTls, is_loopback};
 
 use crate::failure::{Exit, Failure, Result};
 
@@ -95,7 +95,10 @@ fn read_token(path: &Path) -> Result<String> {
 
 fn base_url(at: &str, wants_tls: bool) -> std::result::Result<String, &'static str> {
     let expected = "expected http://HOST:PORT or https://HOST:PORT, optionally with a path";
-    let default = if wants_tls { "https" } else { "http" };
+    // The token must not cross the network in plain text unless the address asks for that.
+    let plain = format!("http://{at}").parse::<Uri>();
+    let is_local = plain.is_ok_and(|uri| uri.host().is_some_and(is_loopback));
+    let default = if is_local && !wants_tls { "http" } else { "https" };
     let (scheme, rest) = at.split_once("://").unwrap_or((default, at));
     let scheme = scheme.to_ascii_lowercase();
     let uri: Uri = format!("{scheme}://{rest}").parse().map_err(|_| expected)?;
@@ -136,6 +139,9 @@ mod tests {
         for (at, tls, expected) in [
             ("localhost:9000", false, "http://localhost:9000"),
             ("localhost:9000", true, "https://localhost:9000"),
+            ("[::1]:9000", false, "http://[::1]:9000"),
+            ("shop.example:9000", false, "https://shop.example:9000"),
+            ("http://shop.example:9000", false, "http://shop.example:9000"),
             ("HTTP://[::1]:9000/", false, "http://[::1]:9000"),
             ("https://localhost/admin/api/v1/", false, "https://localhost/admin"),
         ] {

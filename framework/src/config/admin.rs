@@ -53,6 +53,9 @@ section_with_defaults! {
         pub tls_key: PathBuf,
         /// The CA that signs the certificates of users.
         pub client_ca: PathBuf,
+        /// Whether the port may be open beyond loopback without TLS, because a proxy or the network
+        /// protects the tokens.
+        pub allow_plaintext: bool = false,
         /// Whether `/metrics` is served without credentials.
         pub open_metrics: bool = false,
         /// The maximum size of a request body in bytes.

@@ -401,6 +401,12 @@ pub const KEYS: &[Key] = &[
     key("admin.tls_cert", "", Path, "PEM file with the admin server's certificate; enables TLS"),
     key("admin.tls_key", "", Path, "PEM file with the admin server's private key"),
     key("admin.client_ca", "", Path, "PEM file with the CA of the admin users' certificates"),
+    key(
+        "admin.allow_plaintext",
+        "false",
+        Switch,
+        "Listen beyond loopback without TLS, as behind a proxy",
+    ),
     key("admin.open_metrics", "false", Switch, "Serve /metrics without credentials"),
     key(
         "admin.max_body_bytes",

@@ -31,6 +31,11 @@
   {{- end }}
 {{- end }}
 
+{{- $admin := get (.Values.config | default dict) "admin" | default dict }}
+{{- if not (or $admin.tls_cert $admin.allow_plaintext) }}
+  {{- fail "admin tokens would cross the network unencrypted; set config.admin.tls_cert and tls_key, or config.admin.allow_plaintext if the network protects them" }}
+{{- end }}
+
 {{- range .Values.service.ports }}
   {{- if or (has .name (list "cluster" "admin")) (has (int .containerPort) (list 7400 9400)) }}
     {{- fail "service.ports cannot include the chart's own ports, cluster (7400) and admin (9400)" }}

@@ -76,3 +76,19 @@ async fn log_filter_changes_unless_it_is_misspelled() {
     assert!(log.contains("shown") && !log.contains("hidden"), "{log}");
     served.node.shutdown().await;
 }
+
+#[tokio::test]
+async fn port_beyond_loopback_needs_tls_or_a_declaration() {
+    let dir = tempfile::tempdir().unwrap();
+    let new = |listen, allows| {
+        let settings = [("admin.listen", listen), ("admin.allow_plaintext", allows)];
+        duractor_admin::Admin::new(config(&dir, &settings)).map(drop).map_err(|it| it.to_string())
+    };
+    for listen in ["0.0.0.0:9400", "[::]:9400", "shop.example:9400"] {
+        assert!(new(listen, "false").unwrap_err().contains("admin.tls_cert"), "{listen}");
+        assert_eq!(new(listen, "true"), Ok(()));
+    }
+    for listen in ["127.0.0.1:9400", "[::1]:9400", "localhost:9400", ""] {
+        assert_eq!(new(listen, "false"), Ok(()));
+    }
+}
