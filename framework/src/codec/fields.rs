@@ -17,7 +17,6 @@ use super::{
     nesting::{MAX_DEPTH, MAX_STORED_DEPTH, read_depth},
     reader,
     shape::verify::{Inspect, Mismatch, TracedType, verify},
-    variants,
 };
 
 /// The remedy for a type that postcard cannot represent.
@@ -202,12 +201,11 @@ impl Encoder {
     where
         T: Serialize + DeserializeOwned + 'static,
     {
-        let reading = &const { Reading::of::<T>() };
-        self.erased_field(field, value, reading.if_needed(), &|| json::to_text(value))
+        self.compared_field(field, value, |_| &())
     }
 
-    /// Like [`checked_field`](Self::checked_field), and also compares the [`variants`] of a field
-    /// that is or contains JSON.
+    /// Like [`checked_field`](Self::checked_field), and also compares the
+    /// [variants](super::variants) of a field that falls back to JSON.
     pub fn compared_field<T>(
         &mut self,
         field: &'static str,
@@ -217,37 +215,8 @@ impl Encoder {
     where
         T: Serialize + DeserializeOwned + 'static,
     {
-        let before = self.progress();
-        self.checked_field(field, value)?;
-        self.compare(field, before, &|mut input| {
-            variants::replaced(value, debug(value), debug(&input.field(field).ok()?))
-        })
-    }
-
-    /// Returns the length of the payload, and the number of values that were encoded as JSON.
-    fn progress(&self) -> (usize, u64) {
-        (self.out.output.as_slice().len(), json::ENCODED.get())
-    }
-
-    fn compare(
-        &mut self,
-        field: &str,
-        (start, encoded): (usize, u64),
-        replaced: &dyn Fn(Decoder<'_>) -> Option<(String, String)>,
-    ) -> Result<(), CodecError> {
-        // The framework's own messages have no such enums, and some are large.
-        if json::ENCODED.get() == encoded || self.name.starts_with("duractor.") {
-            return Ok(());
-        }
-        let encoding = if self.mode == Mode::Json { Encoding::Json } else { Encoding::Postcard };
-        let rest = &self.out.output.as_slice()[start..];
-        let input = Decoder { name: self.name, version: 0, encoding, rest };
-        let Some((written, read)) = replaced(input) else { return Ok(()) };
-        let reason = format!(
-            "its JSON would be read back as another variant: `{written}` as `{read}`; give the \
-             untagged enum a tag"
-        );
-        Err(self.failed(field, Failure::Unreadable(reason)))
+        let reading = &const { Reading::of::<T>() };
+        self.erased_field(field, value, reading.if_needed(), &|| json::to_text(value, debug))
     }
 
     fn erased_field(

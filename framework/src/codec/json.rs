@@ -12,8 +12,7 @@
 //!
 //! A value is rejected if an untagged enum in it would be read back as another variant. Serde
 //! cannot tell variants apart that write the same types and names, such as `User(u64)` and
-//! `Order(u64)`. If such an enum is inside another value, the change is detected only in a reply or
-//! field of a derived command or event, and only if its type derives `Debug`. Give the enum a tag.
+//! `Order(u64)`, so the type must implement `Debug`, which names them.
 //!
 //! JSON identifies fields by name, and its contents are not part of the
 //! [stored shape](crate::Shape). Follow serde's own rules, such as `default` and `alias`, when you
@@ -43,8 +42,8 @@
 //! ```
 
 use std::{
-    cell::Cell,
-    fmt, io,
+    fmt::{self, Debug},
+    io,
     marker::PhantomData,
     mem::discriminant,
     ops::{Deref, DerefMut},
@@ -59,17 +58,13 @@ use serde::{
 use super::{
     nesting::{self, Room, Stack, TOO_DEEP},
     shape::{JSON_NEWTYPE, verify::has_same_forms},
+    variants,
 };
 
 /// The deepest nesting of arrays and objects that `serde_json` decodes.
 const MAX_DEPTH: usize = 127;
 /// The deepest nesting that is decoded on the caller's own stack.
 const SHALLOW: usize = 16;
-
-thread_local! {
-    /// How many values this thread has encoded as JSON. It shows whether a field contained any.
-    pub(super) static ENCODED: Cell<u64> = const { Cell::new(0) };
-}
 
 /// A value that is stored as JSON. See the [module documentation](self).
 ///
@@ -97,7 +92,7 @@ impl<T> DerefMut for Json<T> {
     }
 }
 
-impl<T: Serialize + DeserializeOwned> Serialize for Json<T> {
+impl<T: Serialize + DeserializeOwned + Debug> Serialize for Json<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serialize(&self.0, serializer)
     }
@@ -117,13 +112,14 @@ impl<'de, T: DeserializeOwned> Deserialize<'de> for Json<T> {
 /// untagged enum would be read back as another variant.
 pub fn serialize<T, S>(value: &T, serializer: S) -> Result<S::Ok, S::Error>
 where
-    T: Serialize + DeserializeOwned,
+    T: Serialize + DeserializeOwned + Debug,
     S: Serializer,
 {
     if serializer.is_human_readable() {
         return value.serialize(serializer);
     }
-    serializer.serialize_newtype_struct(JSON_NEWTYPE, &to_text(value).map_err(ser::Error::custom)?)
+    let text = to_text(value, |value| value).map_err(ser::Error::custom)?;
+    serializer.serialize_newtype_struct(JSON_NEWTYPE, &text)
 }
 
 /// Deserializes a field marked with `#[serde(with = "duractor::codec::json")]`.
@@ -156,21 +152,30 @@ impl<'de, T: DeserializeOwned> Visitor<'de> for Text<T> {
     }
 }
 
-/// Encodes a value as JSON, and checks that it can be read back.
-pub(super) fn to_text<T: Serialize + DeserializeOwned>(value: &T) -> Result<String, String> {
-    let is_same = |text: &str| {
+/// Encodes a value as JSON, and checks that it is read back with the same [`variants`].
+pub(super) fn to_text<T: Serialize + DeserializeOwned>(
+    value: &T,
+    debug: fn(&T) -> &dyn Debug,
+) -> Result<String, String> {
+    let change = |text: &str| {
         let read = from_text::<T>(text)?;
-        Ok(discriminant(&read) == discriminant(value) && has_same_forms(value, &read))
+        let is_same = discriminant(&read) == discriminant(value) && has_same_forms(value, &read);
+        Ok(match variants::replaced(value, debug(value), debug(&read)) {
+            Some((written, read)) => Some(format!(": `{written}` as `{read}`")),
+            None => (!is_same).then(String::new),
+        })
     };
-    checked_text(&|out| serde_json::to_writer(out, value), &is_same)
+    checked_text(&|out| serde_json::to_writer(out, value), &change)
 }
+
+/// Reads JSON back, and describes how a variant has changed, if one has.
+type FindChange<'a> = &'a dyn Fn(&str) -> Result<Option<String>, String>;
 
 /// The part of [`to_text`] that is compiled once.
 fn checked_text(
     write: &dyn Fn(&mut Output) -> serde_json::Result<()>,
-    is_same_variant: &dyn Fn(&str) -> Result<bool, String>,
+    change: FindChange<'_>,
 ) -> Result<String, String> {
-    ENCODED.set(ENCODED.get() + 1);
     let mut out = Output { bytes: Vec::new(), stack: Stack::own() };
     let mut written = Ok(());
     nesting::retry(&mut |stack| {
@@ -180,9 +185,11 @@ fn checked_text(
     });
     written.map_err(|error| error.to_string())?;
     let text = String::from_utf8(out.bytes).map_err(|error| error.to_string())?;
-    match is_same_variant(&text) {
-        Ok(true) => Ok(text),
-        Ok(false) => Err("its JSON would be read back as another variant".to_owned()),
+    match change(&text) {
+        Ok(None) => Ok(text),
+        Ok(Some(change)) => Err(format!(
+            "its JSON would be read back as another variant{change}; give the untagged enum a tag"
+        )),
         Err(error) => Err(format!("its JSON cannot be read back: {error}")),
     }
 }

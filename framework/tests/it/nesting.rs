@@ -94,7 +94,7 @@ fn stored_values_decode_up_to_their_own_limit() {
 }
 
 /// A type whose every level takes 40 KB of stack, as that of a large enum can without optimization.
-#[derive(Serialize)]
+#[derive(Debug, Serialize)]
 struct Heavy(Vec<Heavy>);
 
 impl<'de> Deserialize<'de> for Heavy {

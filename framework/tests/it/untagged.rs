@@ -161,3 +161,58 @@ fn skipped_fields_and_order_are_not_changes_of_variant() {
     let lossy = Lossy { _skipped: (Cache::Stale, Some(Points(1))), absent: None, unordered };
     encode_reply::<Look>(&lossy).unwrap();
 }
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Prices(Json<Vec<Amount>>);
+
+impl duractor::store::Storable for Prices {
+    const KIND: &'static str = "prices";
+}
+
+#[tokio::test(start_paused = true)]
+async fn store_refuses_a_value_that_would_change() {
+    let node = World::new().builder().store::<Prices>().start().await.unwrap();
+    let store = node.store::<Prices>().unwrap();
+    store.save("a", Prices(Json(vec![Cents(5)]))).await.unwrap();
+    assert_err_contains(store.save("a", Prices(Json(vec![Points(5)]))).await, CHANGED);
+    assert_eq!(store.load("a").await.unwrap().unwrap().value.0.0, [Cents(5)]);
+    finish(node).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn state_that_would_change_is_recovered_from_its_events() {
+    #[derive(Default, Serialize, Deserialize)]
+    struct Amounts(#[serde(with = "duractor::codec::json")] Vec<Amount>);
+    #[derive(Event)]
+    struct Awarded;
+    commands! {
+        struct Award -> ();
+        struct List -> String;
+    }
+    struct Card;
+    impl EventSourced for Card {
+        const KIND: &'static str = "card";
+        type State = Amounts;
+        type Event = Awarded;
+        type Commands = (Award, List);
+
+        fn apply(amounts: &mut Amounts, _: &Awarded) {
+            amounts.0.push(Points(5));
+        }
+
+        fn settings(&self) -> EntitySettings {
+            EntitySettings::default().snapshot_every(1)
+        }
+    }
+    handler!(Card, Award, |_, _, _| Self::persist(Awarded).no_reply());
+    handler!(Card, List, |amounts, _, _| Effect::reply(format!("{:?}", amounts.0)));
+
+    let world = World::new();
+    let node = world.builder().register(Card).start().await.unwrap();
+    node.entity::<Card>("a").unwrap().ask(Award).await.unwrap();
+    sleep(secs(10)).await;
+    node.kill().await;
+    let node = world.builder().register(Card).start().await.unwrap();
+    assert_eq!(node.entity::<Card>("a").unwrap().ask(List).await.unwrap(), "[Points(5)]");
+    finish(node).await;
+}
