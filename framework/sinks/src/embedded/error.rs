@@ -15,6 +15,12 @@ pub enum ReadError {
         /// The number of shards that are complete.
         built: u16,
     },
+    /// This node's copy lacks events that were deleted before it could receive them.
+    #[error(
+        "the read model lacks events that were deleted before it was built; if it does not need \
+         them, register it with `ProjectionSpec::allow_missed_events`"
+    )]
+    Incomplete,
     /// The file cannot be used, or the node has shut down. A damaged file is rebuilt.
     #[error("the read model is unavailable: {reason}")]
     #[non_exhaustive]

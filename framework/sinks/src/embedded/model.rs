@@ -55,7 +55,7 @@ impl ReadModel {
     }
 
     /// Makes reads through this handle return the rows that exist so far during a build, instead of
-    /// waiting for it.
+    /// waiting for it, and those of a read model that [lacks deleted events](ReadError::Incomplete).
     #[must_use]
     pub fn allow_incomplete(self) -> Self {
         Self(Reader { allows_incomplete: true, ..self.0 })
@@ -65,12 +65,14 @@ impl ReadModel {
     ///
     /// # Errors
     ///
-    /// Returns [`ReadError::Unavailable`] if the file cannot be used or the node has shut down.
+    /// Returns [`ReadError::Unavailable`] if the file cannot be used or the node has shut down, and
+    /// [`ReadError::Incomplete`] if reads through this handle fail with it.
     pub async fn wait_built(&self) -> Result<()> {
         let reader = Reader { allows_incomplete: false, ..self.0.clone() };
         loop {
             match reader.version() {
                 Err(ReadError::Building { .. }) => sleep(POLL_INTERVAL).await,
+                Err(ReadError::Incomplete) if self.0.allows_incomplete => return Ok(()),
                 result => return result.map(drop),
             }
         }

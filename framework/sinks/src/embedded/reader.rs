@@ -92,6 +92,7 @@ impl Reader {
     ///
     /// - [`ReadError::Building`] if the first build, or a rebuild in place, does not finish within
     ///   the [timeout](super::ReadModel::build_timeout).
+    /// - [`ReadError::Incomplete`] if the read model lacks deleted events.
     /// - [`ReadError::Unavailable`] if the file cannot be read or the node has shut down.
     /// - [`ReadError::Undeclared`], [`ReadError::InvalidCursor`] or [`ReadError::InvalidValue`] for
     ///   an invalid query.
@@ -116,7 +117,8 @@ impl Reader {
     ///
     /// # Errors
     ///
-    /// Returns [`ReadError::Building`] or [`ReadError::Unavailable`] if there is none.
+    /// Returns [`ReadError::Building`], [`ReadError::Incomplete`] or [`ReadError::Unavailable`] if
+    /// there is none.
     pub fn version(&self) -> Result<u32> {
         self.view().map(|(_, view)| view.version)
     }
@@ -145,9 +147,9 @@ impl Reader {
         }
         let newest = stores.values().next_back().map(|store| store.state().complete());
         Err(match newest {
+            Some(Err(ReadError::Incomplete)) | None => ReadError::Building { built: 0 },
             Some(Err(error)) => error,
             Some(Ok(snapshot)) => ReadError::Building { built: snapshot.origin.shards },
-            None => ReadError::Building { built: 0 },
         })
     }
 }

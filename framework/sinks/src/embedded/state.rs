@@ -94,23 +94,27 @@ impl State {
         snapshot.base.file.check().map(|()| snapshot)
     }
 
-    /// Returns the snapshot if every shard is built.
+    /// Returns the snapshot if every shard is built, and has all of its events.
     pub(super) fn complete(&mut self) -> Result<Arc<Snapshot>> {
-        let mut missing = 0;
+        let (mut missing, mut lacks_events) = (0, false);
         for (shard, number) in self.snapshot()?.clone().shards.iter().zip(0..) {
-            if shard.progress.is_built {
-                continue;
+            let worker = self.claims[usize::from(number)].as_ref().map(|claim| &claim.worker);
+            let has_caught_up = shard.progress.is_built
+                || worker
+                    .and_then(Worker::caught_up_at)
+                    .is_some_and(|it| shard.progress.position >= it);
+            let is_incomplete = worker.is_some_and(Worker::is_incomplete);
+            // An incomplete shard is stored as unbuilt, so that reads wait for its next worker.
+            let is_built = has_caught_up && !is_incomplete;
+            if is_built != shard.progress.is_built {
+                self.change(ShardId(number), |shard, _| shard.progress.is_built = is_built)?;
             }
-            let claim = self.claims[usize::from(number)].as_ref();
-            let goal = claim.and_then(|claim| claim.worker.caught_up_at());
-            if goal.is_some_and(|goal| shard.progress.position >= goal) {
-                self.change(ShardId(number), |shard, _| shard.progress.is_built = true)?;
-            } else {
-                missing += 1;
-            }
+            missing += u16::from(!has_caught_up);
+            lacks_events |= is_incomplete;
         }
         let snapshot = self.snapshot()?;
         match missing {
+            0 if lacks_events => Err(ReadError::Incomplete),
             0 => Ok(snapshot.clone()),
             _ => Err(ReadError::Building { built: snapshot.shards.len() as u16 - missing }),
         }

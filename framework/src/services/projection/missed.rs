@@ -32,6 +32,7 @@ pub(super) async fn mark_skipped(shared: &Arc<NodeContext>) {
                 });
             }
             if !was_marked {
+                readers.announce();
                 tracing::warn!(
                     projection = reader.name,
                     version = reader.version,
@@ -80,12 +81,13 @@ impl Session<'_> {
         Ok(true)
     }
 
-    /// Moves the position past deleted events that the worker has read but not selected. The next
-    /// worker would otherwise take them for missed.
+    /// Moves the position past deleted or deletable events that the worker has read but not
+    /// selected. The next worker would otherwise take them for missed.
     pub(super) async fn pass_deleted(&mut self, kinds: &[&str]) -> Result<(), BoxError> {
         let shard = self.worker.shard();
         if self.scanned > self.at
-            && !gaps::deleting_after(self.shared, kinds, shard, self.at).await?.is_empty()
+            && (self.keeps_unselected
+                || !gaps::deleting_after(self.shared, kinds, shard, self.at).await?.is_empty())
         {
             self.apply(Vec::new(), self.scanned).await?;
         }

@@ -30,6 +30,7 @@ const ERASED_SEQ: Seq = Seq(u64::MAX >> 1);
 pub(crate) struct Plan {
     pub(crate) reader: Reader,
     pub(super) on_failure: FailurePolicy,
+    pub(super) allows_missed_events: bool,
     /// Whether each deletion and erasure needs a batch of its own.
     pub(super) is_chunked: bool,
     pub(super) allows_late_flush: bool,
@@ -48,6 +49,7 @@ impl Plan {
         Self {
             reader,
             on_failure: spec.on_failure,
+            allows_missed_events: spec.allows_missed_events,
             is_chunked: false,
             allows_late_flush: spec.sink.allows_late_flush(),
             sink: Box::new(spec),

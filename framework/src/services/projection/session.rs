@@ -68,6 +68,9 @@ pub(super) struct Session<'a> {
     saved: Position,
     /// Every selected record between `at` and this position is parked.
     pub(super) scanned: Position,
+    /// Whether events that were not selected are kept until `at` has passed them. After a crash,
+    /// their deletion would look like a loss, and the sink would refuse reads.
+    pub(super) keeps_unselected: bool,
     /// Whether the read model stores the position, instead of a cursor.
     pub(super) is_exact: bool,
     pub(super) save_at: Option<Instant>,
@@ -97,6 +100,7 @@ impl<'a> Session<'a> {
             at,
             saved: at,
             scanned: at,
+            keeps_unselected: false,
             is_exact,
             save_at: None,
             queue: Queue::default(),
@@ -270,7 +274,8 @@ impl<'a> Session<'a> {
     /// Publishes the positions, together with another change of the report.
     pub(super) fn report(&self, change: impl FnOnce(&mut Report)) {
         self.shared.observed.readers.update(&self.plan.reader, self.worker.shard(), |report| {
-            let durable = if self.saved == self.at { self.scanned } else { self.saved };
+            let is_saved = self.saved == self.at && !self.keeps_unselected;
+            let durable = if is_saved { self.scanned } else { self.saved };
             report.needs_after = durable.min(self.parked_after);
             report.reached = self.scanned;
             report.parked = self.queue.entries.len() as u64;

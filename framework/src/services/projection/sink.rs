@@ -3,7 +3,10 @@
 use std::{
     future::{Future, ready},
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
 };
 
 use duractor_journal::{
@@ -196,6 +199,7 @@ pub struct Worker {
     pub(super) version: u32,
     pub(super) site: Arc<Site>,
     pub(super) caught_up_at: Arc<Mutex<Option<Position>>>,
+    pub(super) is_incomplete: Arc<AtomicBool>,
 }
 
 /// What the workers of a node share.
@@ -291,6 +295,14 @@ impl Worker {
 
     pub(super) fn set_caught_up_at(&self, position: Position) {
         *self.caught_up_at.lock() = Some(position);
+    }
+
+    /// Returns whether the read model lacks deleted events, and its projection does not
+    /// [allow](super::ProjectionSpec::allow_missed_events) that. A sink should then refuse reads.
+    /// This is known before the worker's first batch, and clones of the worker see later changes.
+    #[must_use]
+    pub fn is_incomplete(&self) -> bool {
+        self.is_incomplete.load(SeqCst)
     }
 
     /// Returns the node's keys, if its data is encrypted.

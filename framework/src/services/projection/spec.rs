@@ -26,13 +26,15 @@ pub struct ProjectionSpec<V, S> {
     pub(super) sink: S,
     pub(super) version: u32,
     pub(super) on_failure: FailurePolicy,
+    pub(super) allows_missed_events: bool,
 }
 
 impl<V: Send + 'static, S: Sink<V>> ProjectionSpec<V, S> {
     /// Creates version 1 of a projection. Its positions are stored under its name, which must be
     /// unique among singletons and projections.
     pub fn new(name: &'static str, query: EventQuery<V>, sink: S) -> Self {
-        Self { name, query, sink, version: 1, on_failure: FailurePolicy::default() }
+        let on_failure = FailurePolicy::default();
+        Self { name, query, sink, version: 1, on_failure, allows_missed_events: false }
     }
 
     /// Sets the version, which is at least 1. A new version starts from the first event, and takes
@@ -47,6 +49,13 @@ impl<V: Send + 'static, S: Sink<V>> ProjectionSpec<V, S> {
         Self { on_failure, ..self }
     }
 
+    /// Declares that the read model is of use without the events that were deleted before it could
+    /// receive them. By default, a version that lacks such events does not take over from a
+    /// registered one, and its sink learns that it [is incomplete](super::Worker::is_incomplete).
+    pub fn allow_missed_events(self) -> Self {
+        Self { allows_missed_events: true, ..self }
+    }
+
     /// Returns the projection's name.
     #[must_use]
     pub fn name(&self) -> &'static str {
@@ -55,7 +64,7 @@ impl<V: Send + 'static, S: Sink<V>> ProjectionSpec<V, S> {
 
     /// Replaces the sink with one that is made from it, such as a wrapper that measures it.
     pub fn map_sink<T: Sink<V>>(self, map: impl FnOnce(S) -> T) -> ProjectionSpec<V, T> {
-        let Self { name, query, sink, version, on_failure } = self;
-        ProjectionSpec { name, query, sink: map(sink), version, on_failure }
+        let Self { name, query, sink, version, on_failure, allows_missed_events } = self;
+        ProjectionSpec { name, query, sink: map(sink), version, on_failure, allows_missed_events }
     }
 }

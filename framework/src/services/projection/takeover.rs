@@ -28,6 +28,8 @@ use crate::{
 
 /// How often a new version checks whether it can take over.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How often one that lacks deleted events checks.
+const INCOMPLETE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Waits until this version should be activated, which may be never.
 pub(super) async fn due(
@@ -58,11 +60,20 @@ pub(super) async fn due(
     if is_immediate || planted!(TakeoverTooEarly) {
         return;
     }
+    // A version that is no longer registered would only become more and more stale.
+    let needs_every_event = !plan.allows_missed_events
+        && shown != version
+        && versions.iter().any(|it| it.version == shown);
     let mut announced = None;
     let mut ends: Option<Vec<Position>> = None;
     loop {
         match (caught_up(shared, cluster, reader).await, announced, &ends) {
             (None, ..) => {}
+            (Some(reports), ..)
+                if needs_every_event && reports.iter().any(|it| it.is_incomplete) =>
+            {
+                sleep(INCOMPLETE_INTERVAL).await;
+            }
             (Some(_), None, _) => announced = announce(shared, cluster, reader).await,
             (Some(reports), Some(revision), None) => {
                 if reports.iter().all(|report| report.revision >= revision) {

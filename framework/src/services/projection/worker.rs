@@ -92,7 +92,8 @@ pub(super) async fn run(team: Arc<Team>, singleton: Singleton) -> Result<(), Box
     let name = reader.name;
     let version = reader.version;
     let site = team.site.clone();
-    let worker = Worker { singleton, name, version, site, caught_up_at: Arc::default() };
+    let (caught_up_at, is_incomplete) = Default::default();
+    let worker = Worker { singleton, name, version, site, caught_up_at, is_incomplete };
     let ran =
         AssertUnwindSafe(Run { shared: &shared, team: &team, worker }.sessions()).catch_unwind();
     let ran = ran.await.unwrap_or_else(|panic| Err(panic_text(panic.as_ref()).into()));
@@ -194,6 +195,9 @@ impl Run<'_> {
             };
             let mut session =
                 Session::open(shared, (plan, &self.worker), handled, (resets, map.clone())).await?;
+            session.keeps_unselected = plan.reader.is_local
+                && !plan.allows_missed_events
+                && !self.team.deleting_kinds.is_empty();
             if let Some(position) = inherited {
                 session.inherit(position).await?;
             }
@@ -211,6 +215,7 @@ impl Run<'_> {
                 (report.has_started, report.is_retired, report.is_caught_up) = (true, false, false);
                 (report.token, report.revision) = (self.worker.token(), revision);
                 report.is_incomplete |= is_incomplete;
+                self.tell_sink(report);
             });
             let followed = match orders.switches.paused {
                 true => {
@@ -269,6 +274,11 @@ impl Run<'_> {
 
     fn update(&self, change: impl FnOnce(&mut Report)) {
         self.shared.observed.readers.update(&self.team.plan.reader, self.worker.shard(), change);
+    }
+
+    fn tell_sink(&self, report: &Report) {
+        let is_incomplete = report.is_incomplete && !self.team.plan.allows_missed_events;
+        self.worker.is_incomplete.store(is_incomplete, std::sync::atomic::Ordering::SeqCst);
     }
 
     /// Waits until the worker should finish.
@@ -357,14 +367,15 @@ impl Run<'_> {
                     goal = None;
                 }
             }
-            if goal.is_none() {
-                self.worker.set_caught_up_at(session.at);
-            }
             let is_caught_up = goal.is_none() && session.queue.entries.is_empty();
             self.update(|report| {
                 report.is_caught_up = is_caught_up;
                 report.error.take_if(|_| goal.is_none());
+                self.tell_sink(report);
             });
+            if goal.is_none() {
+                self.worker.set_caught_up_at(session.at);
+            }
             if checked != session.at {
                 (recheck_at, checked) = (Instant::now() + RECHECK_INTERVAL, session.at);
             }

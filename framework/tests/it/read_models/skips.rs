@@ -61,6 +61,42 @@ async fn deletion_of_events_that_were_not_selected_is_not_reported() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn local_read_model_does_not_take_unselected_events_for_missed_after_a_crash() {
+    let world = World::with(1, Limits::default());
+    let model = Model::both().into_iter().find(|it| it.is_local()).unwrap();
+    let spec = || ProjectionSpec::new(NAME, EventQuery::of::<Account>().tag("none"), model.clone());
+    let mut node = deleting(&world).project(spec()).start().await.unwrap();
+    sleep(secs(1)).await;
+    for _ in 0..4 {
+        add(&node, "a", 1).await;
+        sleep(secs(1)).await;
+    }
+    assert_eq!(restart(&world, &mut node, spec()).await, (false, 0));
+    add_all(&node, &[("a", 1), ("a", 1)]).await;
+    sleep(LONG).await;
+    assert_eq!(world.journal.head(&id("a")).await.unwrap().deleted_to, Seq(6));
+    finish(node).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn version_that_lacks_deleted_events_takes_over_only_if_that_is_allowed() {
+    for model in Model::both() {
+        let world = World::new();
+        let mut node = deleting(&world).project(model.spec()).start().await.unwrap();
+        add_all(&node, &[("a", 1), ("a", 2), ("a", 3)]).await;
+        let next = || model.spec().version(2);
+        for (next, expected) in [(next(), &[1, 2, 3][..]), (next().allow_missed_events(), &[3])] {
+            node.kill().await;
+            node = deleting(&world).project(model.spec()).project(next).start().await.unwrap();
+            sleep(LONG).await;
+            assert!(status(&node, 2).await.is_incomplete());
+            assert_eq!(model.of("a"), expected);
+        }
+        finish(node).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn import_of_a_snapshot_is_reported_to_projections_and_queries() {
     let source = deleting(&World::new()).start().await.unwrap();
     add_all(&source, &[("a", 1), ("a", 2), ("a", 3)]).await;

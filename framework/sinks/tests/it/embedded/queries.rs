@@ -270,3 +270,53 @@ async fn index_that_has_times_as_text_is_rebuilt() {
     assert_results(&model, || BY_TIME.query().range(..time(0)), |it| it.row.sum, &[-500]).await;
     node.shutdown().await;
 }
+
+/// A tally that deletes its events.
+struct Trimmed;
+
+impl duractor::EventSourced for Trimmed {
+    const KIND: &'static str = "trimmed";
+    type State = ();
+    type Event = Added;
+    type Commands = (Add,);
+
+    fn apply((): &mut (), _: &Added) {}
+
+    fn settings(&self) -> duractor::EntitySettings {
+        duractor::EntitySettings::default().snapshot_every(2).keep_snapshots(1).delete_events(true)
+    }
+}
+
+impl duractor::Handle<Add> for Trimmed {
+    fn handle(&self, (): &(), add: Add, _: &duractor::Context) -> duractor::Effect<Self, Totals> {
+        duractor::Effect::persist(Added { amount: add.0 }).reply_with(Totals::default())
+    }
+}
+
+#[tokio::test]
+async fn model_that_lacks_deleted_events_answers_only_if_that_is_allowed() {
+    let dir = tempfile::tempdir().unwrap();
+    let builder = || Node::builder(dir.path()).shards(1).register(Trimmed);
+    let node = builder().start().await.unwrap();
+    let tally = node.entity::<Trimmed>("a").unwrap();
+    for amount in [1, 2, 4] {
+        tally.ask(Add(amount)).await.unwrap();
+    }
+    let is_trimmed = async || node.journal().head(tally.id()).await.unwrap().deleted_to.0 == 2;
+    eventually("events are deleted", is_trimmed).await;
+    node.shutdown().await;
+
+    let rest = Ok(Some(Totals { events: 1, sum: 4 }));
+    // The second run finds the file of the first.
+    for is_allowed in [false, false, true] {
+        let model = model();
+        let sink = model.sink(count).table::<Totals>();
+        let spec = ProjectionSpec::new(NAME, EventQuery::of::<Trimmed>(), sink);
+        let spec = if is_allowed { spec.allow_missed_events() } else { spec };
+        let node = builder().project(spec).start().await.unwrap();
+        let expected = if is_allowed { rest.clone() } else { Err(ReadError::Incomplete) };
+        assert_eq!(model.get::<Totals>("trimmed", "a").await, expected);
+        assert_eq!(model.allow_incomplete().get::<Totals>("trimmed", "a").await, rest);
+        node.shutdown().await;
+    }
+}

@@ -109,5 +109,6 @@ impl Site for World {
 }
 
 fn spec<S: duractor::projection::Sink<Fact>>(model: Model, sink: S) -> ProjectionSpec<Fact, S> {
-    ProjectionSpec::new(model.name(), model.query(), sink)
+    // Rebuilds must take over and answer, although `Kind::Trimmed` has deleted events by then.
+    ProjectionSpec::new(model.name(), model.query(), sink).allow_missed_events()
 }
