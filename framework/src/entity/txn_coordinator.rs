@@ -152,8 +152,13 @@ impl Decisions {
     /// Returns the participants that the state names. An erased one may have the kind
     /// [`REDACTED`].
     pub(crate) fn participants(&self) -> impl Iterator<Item = &EntityId> {
+        self.commits().map(|(entity, _)| entity)
+    }
+
+    /// Returns the committed preparations. A shared coordinator omits those that were written.
+    pub(crate) fn commits(&self) -> impl Iterator<Item = &Prepared> {
         let own = self.one().into_iter().flat_map(|(_, parts, _)| parts);
-        own.chain(self.ledger().parts()).map(|(entity, _)| entity)
+        own.chain(self.ledger().parts())
     }
 
     /// Returns the state that follows a [`Redact`].

@@ -16,14 +16,16 @@ impl Node {
     /// Exports events of the whole cluster as JSON lines, without starting their entities.
     ///
     /// Each item has any number of whole lines, and is empty if the events just read were not
-    /// selected. The export is complete only if the stream ends without an error. Each entity is
-    /// read at one revision, but different entities are read at different times.
+    /// selected. The export is complete only if the stream ends without an error. All entities are
+    /// read as of the moment at which the first of them is requested. Kinds that delete events take
+    /// no snapshots from then until the stream ends or is dropped.
     ///
     /// # Errors
     ///
     /// Returns [`AskError::UnknownCommand`] for a kind that is unknown or one of Duractor's own, and
     /// [`AskError::InvalidId`] for an invalid kind or key. The stream fails with
-    /// [`AskError::Unavailable`] if a shard does not reply.
+    /// [`AskError::Unavailable`] if a shard does not reply, if a member runs an earlier release, or
+    /// if a failover has let a snapshot replace events that the export needs.
     ///
     /// # Examples
     ///

@@ -28,6 +28,8 @@ pub(crate) struct Observed {
     pub(crate) pending_erasures: AtomicU64,
     /// The number of deletions of entities that were committed.
     pub(crate) deletions: AtomicU64,
+    /// The uptime in milliseconds until which an export needs the events that snapshots replace.
+    pub(crate) exporting_until: AtomicU64,
 }
 
 /// The quarantine of one entity, which is listed until this is dropped.

@@ -518,3 +518,31 @@ mod slow {
         assert!(export(&node, Selection::default()).await.ends_with(":17000}\n"));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn export_reads_all_entities_as_they_were_when_it_began() {
+    let node = start(&world(4), deleting().keep_snapshots(1)).await;
+    let keys = || (0..12).map(|key| key.to_string());
+    for key in keys() {
+        add(&node, &key, 7).await;
+    }
+    let before = export(&node, Selection::default()).await;
+    let mut chunks = node.export(Selection::default()).await.unwrap();
+    let mut text = Vec::new();
+    while let Some(chunk) = chunks.try_next().await.unwrap() {
+        // The first chunk is the start marker.
+        if !text.is_empty() {
+            sleep(secs(20)).await;
+            for key in keys().chain([format!("new-{}", text.len())]) {
+                add(&node, &key, 5).await;
+            }
+        }
+        text.extend(chunk);
+    }
+    assert_eq!(records(&String::from_utf8(text).unwrap()), records(&before));
+
+    sleep(secs(20)).await;
+    add(&node, "0", 10).await;
+    let head = node.journal().head(account(&node, "0").id()).await.unwrap();
+    assert!(head.last_seq.0 - head.deleted_to.0 < 5, "events are deleted again: {head:?}");
+}

@@ -14,6 +14,7 @@ mod cluster_changes;
 #[path = "../../tests/it/common.rs"]
 mod common;
 mod crowds;
+mod exports;
 mod failover;
 mod growing;
 mod handoff;

@@ -22,6 +22,8 @@ use crate::{
     entity::{
         context::SideEffectContext,
         erased_effect::{PostCommit, SideEffect, panic_text},
+        system_state::is_reserved,
+        txn_coordinator::COORDINATOR,
     },
     runtime::{
         mailbox::{Mailbox, Notice},
@@ -134,10 +136,13 @@ impl Incarnation {
     /// Saves a snapshot, then replicates it and deletes old events; see [`replicate_snapshot`].
     pub(super) fn save(&mut self, state: Bytes, seq: Seq) {
         let Some(core) = &mut self.core else { return };
-        core.snapshot_saved(true);
         let was_deleted = core.meta().last_deletion().is_some();
         let shared = self.mailbox.kind.shared.clone();
         let settings = self.mailbox.kind.settings();
+        if (was_deleted || settings.delete_events) && is_being_exported(&self.mailbox) {
+            return;
+        }
+        core.snapshot_saved(true);
         let snapshot = Snapshot {
             entity: self.mailbox.id.clone(),
             seq,
@@ -213,6 +218,13 @@ impl Incarnation {
             self.release();
         }
     }
+}
+
+/// Returns whether an export may still have to read the entity as it was at an earlier moment.
+fn is_being_exported(mailbox: &Mailbox) -> bool {
+    let (shared, kind) = (&mailbox.kind.shared, mailbox.id.kind());
+    let until = shared.observed.exporting_until.load(Relaxed);
+    shared.millis(Instant::now()) < until && (!is_reserved(kind) || kind == COORDINATOR)
 }
 
 /// Returns the number of snapshots to keep.

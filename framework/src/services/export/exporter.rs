@@ -3,7 +3,6 @@
 use std::{
     collections::VecDeque,
     sync::{Arc, atomic::Ordering::Relaxed},
-    time::Duration,
 };
 
 use bytes::Bytes;
@@ -13,19 +12,17 @@ use futures_util::{StreamExt, stream, stream::BoxStream};
 
 use super::{
     Transfers,
+    cut::Cut,
     input::MAX_LINE_BYTES,
     line::{Exported, FORMAT, Marker},
     read::WHOLE,
-    wire::{Filter, Item, Piece, Query, ask, decode, malformed},
+    wire::{Filter, Item, Piece, Query, TIMEOUT, ask, decode, malformed},
 };
 use crate::{
     entity::{error::AskError, system_state::is_reserved},
     runtime::node_context::NodeContext,
     services::schemas::StoredSchemas,
 };
-
-/// How long a shard has to reply, which includes time for an election.
-const TIMEOUT: Duration = Duration::from_secs(12);
 
 /// The events to export. The default is all events of the application's kinds, in all tenants.
 #[derive(Debug, Clone, Default)]
@@ -70,6 +67,9 @@ struct Exporter {
     schemas: Arc<StoredSchemas>,
     filter: Filter,
     tenant: Option<Tenant>,
+    /// Whether several entities may be selected, and the cut at which they are read.
+    needs_cut: bool,
+    cut: Option<Cut>,
     /// The shard to scan next, and the entity after which to continue.
     scan: Option<(ShardId, Option<EntityId>)>,
     /// The last entity that a scan has returned.
@@ -103,8 +103,18 @@ pub(crate) async fn export(
     }
     let start = first_line(&shared);
     let scan = pieces.is_empty().then_some((ShardId(0), None));
-    let exporter =
-        Exporter { shared, schemas, filter, tenant, scan, scanned: None, pieces, lines: Some(0) };
+    let exporter = Exporter {
+        shared,
+        schemas,
+        filter,
+        tenant,
+        needs_cut: pieces.len() != 1,
+        cut: None,
+        scan,
+        scanned: None,
+        pieces,
+        lines: Some(0),
+    };
     let rest = stream::try_unfold(exporter, |mut exporter| async move {
         Ok::<_, AskError>(exporter.next().await?.map(|chunk| (chunk, exporter)))
     });
@@ -117,13 +127,20 @@ impl Exporter {
     async fn next(&mut self) -> Result<Option<Bytes>, AskError> {
         let Some(lines) = self.lines else { return Ok(None) };
         let filter = self.filter.clone();
+        if self.needs_cut && self.cut.is_none() {
+            self.cut = Some(Cut::take(&self.shared).await?);
+        }
         let map = self.shared.map.get();
+        let cut = self.cut.as_mut().map(|cut| cut.marks(&map));
         match (self.pieces.front_mut(), self.scan.clone()) {
             (Some(piece), _) => {
                 if let (true, Some(range)) = (piece.items.is_empty(), piece.rest) {
                     let entity = piece.entity.clone();
                     let shard = map.of(&piece.entity);
-                    let query = Query::Read { filter, entity, range };
+                    let query = match cut {
+                        Some(cut) => Query::ReadAt { filter, entity, range, cut },
+                        None => Query::Read { filter, entity, range },
+                    };
                     if let Some(reply) = ask(&self.shared, (shard, &map), &query, TIMEOUT).await? {
                         *piece = decode(&reply)?;
                     }
@@ -133,10 +150,8 @@ impl Exporter {
                 // A split may have moved the rest of the shard.
                 let last = after.as_ref().filter(|it| !is_reserved(it.kind()));
                 let shard = last.map_or(shard, |it| map.of(it));
-                let query = match self.tenant.clone() {
-                    Some(tenant) => Query::ScanTenant { filter, after, tenant },
-                    None => Query::Scan { filter, after },
-                };
+                let (tenant, cut) = (self.tenant.clone(), cut.unwrap_or_default());
+                let query = Query::ScanAt { filter, after, tenant, cut };
                 let Some(reply) = ask(&self.shared, (shard, &map), &query, TIMEOUT).await? else {
                     return Ok(Some(Bytes::new()));
                 };
@@ -158,7 +173,7 @@ impl Exporter {
                 }
             }
             (None, None) => {
-                self.lines = None;
+                (self.lines, self.cut) = (None, None);
                 return Ok(Some(Marker::End { lines }.to_line().into()));
             }
         }

@@ -3,15 +3,18 @@
 //! Start with [`Node::export`](crate::Node::export) and [`Node::import`](crate::Node::import). The
 //! manual's page on export describes the format.
 
-// An export: `exporter` asks each shard's owner (`read`) for its entities, and formats each `line`.
+// An export: `exporter` takes a `cut`, asks each shard's owner (`read`) for its entities at that
+// cut, and formats each `line`.
 // An import: `import` reads the `input`, `sort`s it by entity and cuts it into batches. `batch` has
 // each line `prepare`d, and sends it to its shard's owner, which makes a `plan` and then `write`s.
 
 mod batch;
+mod cut;
 mod exporter;
 #[cfg(feature = "fuzzing")]
 pub(crate) mod fuzzing;
 mod import;
+mod in_doubt;
 mod input;
 mod line;
 mod owner;
@@ -23,9 +26,12 @@ mod sort;
 mod wire;
 mod write;
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::{
+    collections::BTreeMap,
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+};
 
-use duractor_journal::shard_map::PerShard;
+use duractor_journal::{Hold, shard_map::PerShard};
 use tokio::sync::Mutex;
 
 pub(crate) use self::{
@@ -59,6 +65,8 @@ struct Transfers {
     imported: AtomicU64,
     /// Held while an import writes to the shard.
     importing: PerShard<Mutex<()>>,
+    /// The holds of the cuts that are being taken, by their numbers.
+    holds: parking_lot::Mutex<BTreeMap<u64, Hold>>,
 }
 
 pub(super) struct ExportService;

@@ -7,7 +7,7 @@ use duractor_journal::ShardId;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    read,
+    cut, in_doubt, read,
     wire::{Query, Transfer, decode, encode, malformed},
     write,
 };
@@ -23,9 +23,18 @@ const READ_BYTES: usize = 2 << 20;
 /// stopped waiting, because entities must stay suspended while a write is in flight.
 pub(super) async fn inbound(inbound: Inbound<Transfer>) -> Result<Bytes, AskError> {
     let (shared, query) = (&inbound.shared, decode(&inbound.command.query)?);
-    shared.confirm(inbound.shard).await?;
-    let is_export =
-        matches!(query, Query::Scan { .. } | Query::ScanTenant { .. } | Query::Read { .. });
+    // A confirmation could wait behind the hold, which itself fails on a deposed owner.
+    if !matches!(query, Query::Hold | Query::Release(_)) {
+        shared.confirm(inbound.shard).await?;
+    }
+    let is_export = matches!(
+        query,
+        Query::Scan { .. }
+            | Query::ScanTenant { .. }
+            | Query::Read { .. }
+            | Query::ScanAt { .. }
+            | Query::ReadAt { .. }
+    );
     let began = Instant::now();
     let reply = answer(shared, inbound.shard, query).await?;
     let rest = is_export.then(|| shared.journal.rest_after(began.elapsed()));
@@ -42,14 +51,26 @@ async fn answer(
 ) -> Result<Bytes, AskError> {
     let report = match query {
         Query::Scan { filter, after } => {
-            return encode(&read::scan(shared, shard, &filter, None, after).await?);
+            return encode(&read::scan(shared, shard, (&filter, &[]), None, after).await?);
         }
         Query::ScanTenant { filter, after, tenant } => {
-            return encode(&read::scan(shared, shard, &filter, Some(tenant), after).await?);
+            return encode(&read::scan(shared, shard, (&filter, &[]), Some(tenant), after).await?);
         }
         Query::Read { filter, entity, range } => {
-            return encode(&read::piece(shared, &filter, entity, range, READ_BYTES).await?);
+            return encode(&read::piece(shared, (&filter, &[]), entity, range, READ_BYTES).await?);
         }
+        Query::ScanAt { filter, after, tenant, cut } => {
+            return encode(&read::scan(shared, shard, (&filter, &cut), tenant, after).await?);
+        }
+        Query::ReadAt { filter, entity, range, cut } => {
+            return encode(&read::piece(shared, (&filter, &cut), entity, range, READ_BYTES).await?);
+        }
+        Query::WasCommitted { coordinator, prepared, cut } => {
+            return encode(&in_doubt::was_committed(shared, coordinator, &prepared, &cut).await?);
+        }
+        Query::Mark => return encode(&cut::mark(shared, shard).await?),
+        Query::Hold => return encode(&cut::hold(shared, shard)),
+        Query::Release(hold) => return encode(&cut::release(shared, hold).await),
         Query::Check(streams) => write::check(shared, shard, streams).await?,
         Query::Write(streams) => write::write(shared, shard, streams).await?,
         Query::Wake(entities) => write::wake(shared, shard, entities).await?,

@@ -1,10 +1,15 @@
 //! Reading the entities of an export on their shard's owner.
 
+use std::sync::Arc;
+
 use duractor_journal::{EntityId, Head, ReplayRange, Seq, ShardId, Tenant, Timestamp};
 use duractor_snapshot::{Criteria, Snapshot};
 use futures_util::{FutureExt, StreamExt, stream};
 
-use super::wire::{Filter, Item, Piece};
+use super::{
+    in_doubt::InDoubt,
+    wire::{Filter, Item, Mark, Piece},
+};
 use crate::{
     entity::{error::AskError, system_state::is_reserved},
     runtime::{actor::detached, node_context::NodeContext},
@@ -37,9 +42,9 @@ impl Filter {
 /// Reads the first piece of each of the next entities. Also returns the entity after which to
 /// continue, unless the shard has no more.
 pub(super) async fn scan(
-    shared: &NodeContext,
+    shared: &Arc<NodeContext>,
     shard: ShardId,
-    filter: &Filter,
+    (filter, cut): (&Filter, &[Mark]),
     tenant: Option<Tenant>,
     after: Option<EntityId>,
 ) -> Result<(Vec<Piece>, Option<EntityId>), AskError> {
@@ -49,7 +54,7 @@ pub(super) async fn scan(
     let mut reads = Vec::new();
     for entity in listed {
         if filter.has_entity(&entity) && tenant.as_ref().is_none_or(|it| it.owns(&entity)) {
-            reads.push(piece(shared, filter, entity, WHOLE, FIRST_PIECE_BYTES).boxed());
+            reads.push(piece(shared, (filter, cut), entity, WHOLE, FIRST_PIECE_BYTES).boxed());
         }
     }
     let mut reads = stream::iter(reads).buffered(CONCURRENCY).boxed();
@@ -69,11 +74,11 @@ pub(super) async fn scan(
 
 /// Reads about `max_bytes` from the start of a range. A snapshot stands in for deleted events.
 ///
-/// The rest of the range ends at the entity's current head, so an export of a busy entity ends, and
-/// has all events of each command or none.
+/// The rest of the range ends at the cut or, if that is empty, at the entity's current head. So an
+/// export of a busy entity ends, and has all events of each command or none.
 pub(super) async fn piece(
-    shared: &NodeContext,
-    filter: &Filter,
+    shared: &Arc<NodeContext>,
+    (filter, cut): (&Filter, &[Mark]),
     entity: EntityId,
     (mut from, to): (Seq, Seq),
     max_bytes: usize,
@@ -84,30 +89,60 @@ pub(super) async fn piece(
     if head == Head::ERASED {
         return Ok(Piece { entity, items, rest: None });
     }
-    let mut to = to.min(head.last_seq);
+    let mut marks = cut.to_vec();
+    let map = shared.map.get();
+    map.inherit(&mut marks);
+    let shard = map.of(&entity);
+    let mark = marks.get(usize::from(shard.0)).copied();
+    let overtaken = |entity: &EntityId| {
+        let reason = format!(
+            "a snapshot has replaced events of {entity} since the export began, probably after a \
+             failover; repeat the export"
+        );
+        AskError::unavailable(shard, reason)
+    };
+    let (mut to, mut covered, mut in_doubt) = (to.min(head.last_seq), Seq::ZERO, None);
     if from <= head.deleted_to {
         let snapshot = covering_snapshot(shared, &entity, head.deleted_to).await?;
-        from = head.deleted_to.next();
-        to = to.max(snapshot.seq);
+        // A time in the future is that of an earlier clock step or import.
+        let taken = snapshot.timestamp;
+        if mark.is_some_and(|mark| mark.at < taken && taken <= shared.env.clock.now()) {
+            return Err(overtaken(&entity));
+        }
+        (from, covered) = (head.deleted_to.next(), snapshot.seq);
+        to = to.max(covered);
+        in_doubt = InDoubt::in_snapshot(&snapshot);
         let item = Item::of_snapshot(snapshot, head.deleted_to);
         items.extend(filter.has_time(item.at).then_some(item));
     }
-    if from > to {
-        return Ok(Piece { entity, items, rest: None });
-    }
-    let mut bytes = items.iter().map(Item::size).sum::<usize>();
-    let mut chunks = journal.replay(&entity, ReplayRange { to, ..ReplayRange::from(from) });
-    'read: while let Some(chunk) = chunks.next().await {
-        for record in chunk.map_err(AskError::journal)? {
-            // If events have just been deleted, the next read finds their snapshot.
-            if record.seq != from || bytes >= max_bytes {
-                break 'read;
+    if from <= to {
+        let mut bytes = items.iter().map(Item::size).sum::<usize>();
+        let mut chunks = journal.replay(&entity, ReplayRange { to, ..ReplayRange::from(from) });
+        'read: while let Some(chunk) = chunks.next().await {
+            for record in chunk.map_err(AskError::journal)? {
+                // If events have just been deleted, the next read finds their snapshot. A
+                // piece does not end within a preparation, of which the next would not know.
+                if record.seq != from || (bytes >= max_bytes && in_doubt.is_none()) {
+                    break 'read;
+                }
+                if mark.is_some_and(|mark| record.position > mark.position) {
+                    if record.seq <= covered {
+                        return Err(overtaken(&entity));
+                    }
+                    to = Seq(from.0 - 1);
+                    break 'read;
+                }
+                from = from.next();
+                InDoubt::follow(&mut in_doubt, &record.event);
+                let item = Item::of_record(record);
+                bytes += item.size();
+                items.extend(filter.has_time(item.at).then_some(item));
             }
-            from = from.next();
-            let item = Item::of_record(record);
-            bytes += item.size();
-            items.extend(filter.has_time(item.at).then_some(item));
         }
+    }
+    if let Some(in_doubt) = in_doubt.filter(|_| mark.is_some() && from > to) {
+        let commit = in_doubt.commit(shared, (&entity, from), cut).await?;
+        items.extend(commit.into_iter().filter(|item| filter.has_time(item.at)));
     }
     Ok(Piece { entity, items, rest: (from <= to).then_some((from, to)) })
 }

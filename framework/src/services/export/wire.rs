@@ -19,11 +19,14 @@ use crate::{
     entity::{
         error::AskError,
         system_state::imported::{IMPORT_KEY, creates_work},
+        txn_coordinator::Prepared,
     },
     runtime::{dispatch, node_context::NodeContext, wakeups::shard_address},
     support::task::deadline,
 };
 
+/// How long a shard has to reply to an export, which includes time for an election.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(12);
 /// The memory that an item takes besides its bytes and strings, roughly.
 const ITEM_OVERHEAD: usize = 128;
 /// How long a failing query is repeated while its two nodes may disagree about a split, and how often.
@@ -41,7 +44,7 @@ pub(crate) struct Transfer {
 /// The queries, each with the type of its reply.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Query {
-    /// The first [`Piece`]s of the next entities, and the entity after which to continue.
+    /// Like `ScanAt`, without a cut. Only earlier releases send it.
     Scan { filter: Filter, after: Option<EntityId> },
     /// A [`Piece`] of the entity's stream within this range of sequence numbers.
     Read { filter: Filter, entity: EntityId, range: (Seq, Seq) },
@@ -53,6 +56,26 @@ pub(super) enum Query {
     Wake(Vec<EntityId>),
     /// Like `Scan`, for one tenant.
     ScanTenant { filter: Filter, after: Option<EntityId>, tenant: Tenant },
+    /// The shard's [`Mark`]. This and the later queries need cluster level 10.
+    Mark,
+    /// The number of a new hold of the shard's writes, if one is possible.
+    Hold,
+    /// The [`Mark`] of the hold with this number, if it has lasted until now.
+    Release(Option<u64>),
+    /// The first [`Piece`]s of the next entities, and the entity after which to continue.
+    ScanAt { filter: Filter, after: Option<EntityId>, tenant: Option<Tenant>, cut: Vec<Mark> },
+    /// Like `Read`, up to a cut.
+    ReadAt { filter: Filter, entity: EntityId, range: (Seq, Seq), cut: Vec<Mark> },
+    /// Whether the coordinator had committed the preparation at the cut.
+    WasCommitted { coordinator: EntityId, prepared: Prepared, cut: Vec<Mark> },
+}
+
+/// A shard's part of a [cut](super::cut).
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Mark {
+    pub(super) position: Position,
+    /// The time on the shard's owner.
+    pub(super) at: Timestamp,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -262,6 +285,27 @@ mod tests {
         let (after, tenant) = (None, Tenant::new("t").unwrap());
         let of_tenant = Query::ScanTenant { filter: filter.clone(), after, tenant };
         assert_eq!(encode(&of_tenant).unwrap(), &b"\x05\x01\x01k\0\0\x01\x04\0\x01t"[..]);
+        let cut = || vec![Mark { position: Position::from_u64(6), at: Timestamp(7) }];
+        let of_cuts = [
+            Query::Mark,
+            Query::Hold,
+            Query::Release(Some(5)),
+            Query::ScanAt { filter: Filter::default(), after: None, tenant: None, cut: cut() },
+            Query::ReadAt {
+                filter: Filter::default(),
+                entity: entity(),
+                range: (Seq(2), Seq(3)),
+                cut: cut(),
+            },
+            Query::WasCommitted { coordinator: entity(), prepared: (entity(), 4), cut: cut() },
+        ];
+        let expected = [
+            &b"\x06\x07\x08\x01\x05"[..],
+            b"\x09\0\0\0\0\0\0\x01\x06\x07",
+            b"\x0a\0\0\0\0\x01k\x011\x02\x03\x01\x06\x07",
+            b"\x0b\x01k\x011\x01k\x011\x04\x01\x06\x07",
+        ];
+        assert_eq!(encode(&of_cuts).unwrap(), expected.concat());
         let queries = [
             Query::Scan { filter: filter.clone(), after: None },
             Query::Read { filter, entity: entity(), range: (Seq(2), Seq(3)) },
