@@ -198,19 +198,18 @@ async fn awaited_occurrence_is_not_skipped() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn failed_occurrence_is_retried_until_next_is_due() {
+async fn failed_occurrence_is_retried_until_it_succeeds() {
     let (test, world) = (Test::new(), World::new());
     let node = test.start(world.builder(), 1, each_minute()).await;
     test.seen.fails.store(true, SeqCst);
-    test.until(65).await;
+    test.until(305).await;
     let failed = test.seen.begun().iter().filter(|(_, minute)| *minute == 0).count();
     assert!(failed > 3, "{:?}", test.seen.begun());
     let tokens_rise = test.seen.tokens_rise();
     assert!(tokens_rise, "tokens also increase within one run of the schedule's singleton");
     test.seen.fails.store(false, SeqCst);
-    test.until(135).await;
-    assert_eq!(test.seen.done().last(), Some(&2));
-    assert!(test.seen.done().len() <= 3);
+    test.until(375).await;
+    assert_eq!(test.seen.done(), [0, 5, 6]);
     finish(node).await;
 }
 

@@ -59,10 +59,21 @@ pub(super) fn singletons(all: Singletons) -> Vec<Finding> {
     warn(Check::PendingWork, "`duractor singletons` names the node whose log says why", problems)
 }
 
-pub(super) fn schedules(all: Schedules) -> Vec<Finding> {
-    let failed = all.schedules.iter().filter(|it| it.last_failed);
-    let problems =
-        failed.map(|it| format!("the last occurrence of the schedule {} failed", it.name));
+pub(super) fn schedules(all: Schedules, now_ms: u64) -> Vec<Finding> {
+    let problems = all.schedules.iter().filter_map(|it| {
+        let late_ms = it.running_ms.and(it.next_ms).map(|next| now_ms.saturating_sub(next));
+        match late_ms.filter(|ms| *ms >= STUCK_MS) {
+            Some(ms) => Some(format!(
+                "a slow or failing occurrence has held up the schedule {} for {}",
+                it.name,
+                duration(ms)
+            )),
+            None if it.last_failed => {
+                Some(format!("the last occurrence of the schedule {} failed", it.name))
+            }
+            None => None,
+        }
+    });
     warn(Check::PendingWork, "`duractor schedules` names the node whose log says why", problems)
 }
 

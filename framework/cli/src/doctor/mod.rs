@@ -115,6 +115,7 @@ async fn examine_activity(
     let commands = |top| load::commands(top, since_restart_ms);
     let machines = |all: PerNode<Machine>| all.nodes.iter().flat_map(load::machine).collect();
     let erasures = |all| background::erasures(all, status.at_ms);
+    let schedules = |all| background::schedules(all, status.at_ms);
     let deliveries = async {
         // The list is the result of a scan, which is worth it only if there can be any.
         match nodes.iter().any(|it| it.abandoned_deliveries > 0) {
@@ -132,7 +133,7 @@ async fn examine_activity(
         ask(client, Check::PendingWork, "erasures", erasures),
         ask(client, Check::PendingWork, "transactions", background::transactions),
         ask(client, Check::PendingWork, "singletons", background::singletons),
-        ask(client, Check::PendingWork, "schedules", background::schedules),
+        ask(client, Check::PendingWork, "schedules", schedules),
         deliveries,
     );
     let asked = <[_; 8]>::from(asked).into_iter();

@@ -324,3 +324,16 @@ fn background_work_is_reported_once_it_is_a_minute_late() {
     assert_eq!(found(120_000), expected);
     assert!(found(59_000).is_empty());
 }
+
+#[test]
+fn occurrence_that_holds_up_its_schedule_is_reported() {
+    let found = |next_ms: u64| {
+        let schedule = json!({
+            "name": "bills", "pattern": "0 * * * *", "shard": 0, "node": 1, "last_failed": false,
+            "running_ms": next_ms - HOUR, "next_ms": next_ms,
+        });
+        let all = json!({ "schedules": [schedule], "unreachable": [] });
+        super::background::schedules(serde_json::from_value(all).unwrap(), NOW).len()
+    };
+    assert_eq!((found(NOW + 1), found(NOW - HOUR)), (0, 1));
+}

@@ -119,9 +119,9 @@ impl NodeBuilder {
     ///
     /// Occurrences of one schedule run sequentially. Of those that become due while one is running,
     /// only the latest runs next. An occurrence that fails or panics is retried after 100 ms,
-    /// doubling up to 5 s, until it succeeds or another is due; it is then abandoned and an error
-    /// is logged. A failing occurrence is also abandoned if a clock that was far ahead started it
-    /// and others should run before it.
+    /// doubling up to 5 s, until it succeeds. It is abandoned, with a logged error, only if the
+    /// schedule [skips late occurrences](crate::Schedule::skip_missed), or if a clock that was far
+    /// ahead started it and others should run before it.
     ///
     /// Times follow the wall clock of the node that runs the task. An occurrence runs early if that
     /// clock is ahead, and never runs twice if the clock is set back. A new schedule, or one whose

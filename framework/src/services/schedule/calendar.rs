@@ -93,8 +93,10 @@ impl Schedule {
     /// reasonable. An occurrence that a node was already waiting for does not count as missed, and
     /// may start up to 10 seconds late.
     ///
+    /// An occurrence that still fails when it is this late is abandoned once the next is due.
+    ///
     /// By default, the latest missed occurrence runs once, as soon as a node is available, and
-    /// earlier ones are skipped.
+    /// earlier ones are skipped. A failing occurrence is retried until it succeeds.
     #[must_use]
     pub fn skip_missed(self, after: Duration) -> Self {
         Self { max_lateness: Some(after), ..self }
@@ -191,10 +193,10 @@ impl Calendar {
     pub(super) fn next(&self, record: &Record, failed: bool, now: Timestamp) -> Next {
         if let Some(begun) = record.begun {
             // It is unknown whether the occurrence completed, and elapsed time is no reason to
-            // leave it half done. But one that keeps failing must not block others forever: those
-            // that are due, or that should precede it because a clock that was far ahead started
-            // it.
-            let is_blocked = |other: Timestamp| other <= now || other < begun;
+            // leave it half done, unless the schedule limits lateness. A failing one also makes way
+            // for those that should precede it, because a clock that was far ahead started it.
+            let has_expired = self.max_lateness.is_some_and(|limit| now.since(begun) > limit);
+            let is_blocked = |other: Timestamp| (has_expired && other <= now) || other < begun;
             let gives_up = failed && self.pattern.after(begun.min(now)).is_some_and(is_blocked);
             return if gives_up { Next::GiveUp(begun) } else { Next::Run(begun) };
         }
@@ -291,7 +293,10 @@ mod tests {
         let later = after(THREE, 2 * DAY);
         assert_eq!(nightly().next(&begun(THREE), false, later), Next::Run(THREE));
         assert_eq!(nightly().next(&begun(THREE), true, after(THREE, HOUR)), Next::Run(THREE));
-        assert_eq!(nightly().next(&begun(THREE), true, after(THREE, DAY)), Next::GiveUp(THREE));
+        assert_eq!(nightly().next(&begun(THREE), true, later), Next::Run(THREE));
+        let expiring = calendar(Schedule::cron("0 3 * * *").skip_missed(Duration::from_secs(60)));
+        assert_eq!(expiring.next(&begun(THREE), true, after(THREE, HOUR)), Next::Run(THREE));
+        assert_eq!(expiring.next(&begun(THREE), true, after(THREE, DAY)), Next::GiveUp(THREE));
         // If a clock that was ahead started it, others come first only if that clock was more than
         // a day ahead.
         assert_eq!(nightly().next(&begun(THREE), true, Timestamp(MIDNIGHT)), Next::Run(THREE));
