@@ -447,7 +447,7 @@ pub const KEYS: &[Key] = &[
     ),
     key(
         "projections.max_deletion_delay_ms",
-        "604800000",
+        "315360000000",
         Number(0, 315_360_000_000),
         "Longest time that an event is kept from deletion for a projection that has not read it",
     ),

@@ -6,7 +6,7 @@ section_with_defaults! {
     /// Settings of projections.
     ProjectionsSection {
         /// How long an event that is due for deletion is kept for a projection that has not read
-        /// it, in milliseconds from the event's timestamp.
-        pub max_deletion_delay_ms: u64 = 7 * 24 * 3_600_000,
+        /// it, in milliseconds from the event's timestamp. Defaults to ten years.
+        pub max_deletion_delay_ms: u64 = 315_360_000_000,
     }
 }

@@ -93,6 +93,23 @@ async fn deletion_waits_for_a_projection_within_the_limit() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn deletion_waits_for_a_projection_that_is_paused_for_a_month() {
+    let (world, model, clock) = (World::new(), Model::default(), WallClock::starting_at(1 << 40));
+    let settings = EntitySettings::default().snapshot_every(2).keep_snapshots(1);
+    let account = Account { settings: settings.delete_events(true) };
+    let node = world.builder().env(env_with(clock.clone())).register(account);
+    let node = node.project(model.spec()).start().await.unwrap();
+    node.projections().pause(NAME).await.unwrap();
+    add_all(&node, &[("a", 1), ("a", 2)]).await;
+    clock.ahead_ms.store(30 * 86_400_000, std::sync::atomic::Ordering::SeqCst);
+    add_all(&node, &[("a", 3), ("a", 4)]).await;
+    node.projections().resume(NAME).await.unwrap();
+    sleep(LONG).await;
+    assert_eq!(model.of("a"), [1, 2, 3, 4]);
+    finish(node).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn read_model_of_another_cluster_is_not_continued() {
     let model = Model { is_local: true, ..Model::default() };
     let node = builder(&World::new()).project(model.spec()).start().await.unwrap();
