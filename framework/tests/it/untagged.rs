@@ -175,7 +175,7 @@ async fn store_refuses_a_value_that_would_change() {
     let store = node.store::<Prices>().unwrap();
     store.save("a", Prices(Json(vec![Cents(5)]))).await.unwrap();
     assert_err_contains(store.save("a", Prices(Json(vec![Points(5)]))).await, CHANGED);
-    assert_eq!(store.load("a").await.unwrap().unwrap().value.0.0, [Cents(5)]);
+    assert_eq!(store.get("a").await.unwrap().unwrap().value.0.0, [Cents(5)]);
     finish(node).await;
 }
 

@@ -76,7 +76,7 @@ fn export_has_all_of_a_transaction_or_none() {
                     transaction.ask(&purse(3 * worker + (round + 1) % 3), Move { by });
                     // These have coordinators of their own.
                     if worker.is_multiple_of(2) {
-                        let id = RequestId::new(format!("{worker}-{round}")).unwrap();
+                        let id = RequestId::new(&format!("{worker}-{round}")).unwrap();
                         transaction = transaction.request_id(id);
                     }
                     transaction.run().await.unwrap();
