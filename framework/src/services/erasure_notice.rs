@@ -1,8 +1,7 @@
 //! Notices, which give projections the key of an erased entity.
 //!
-//! The register must not contain the key. If a projection follows the entity's kind, the key is
-//! therefore written to an entity of its own, atomically with the erasure. Once the projections
-//! have read it, that entity is erased too.
+//! The register must not contain the key. The key is therefore written to an entity of its own,
+//! atomically with the erasure. Once the projections have read it, that entity is erased too.
 
 use duractor_journal::{EntityId, EventRecord, InvalidId, NewEvent, erasure::Erasure};
 

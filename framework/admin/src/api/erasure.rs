@@ -37,8 +37,6 @@ pub struct ErasureInfo {
     pub pending_nodes: Vec<Problem>,
     /// What holds the erasure up before the nodes can purge.
     pub waiting_for: Option<String>,
-    /// The projections that may not have been told.
-    pub missed_projections: Vec<String>,
 }
 
 /// The stages of an erasure, in order.

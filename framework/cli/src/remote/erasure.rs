@@ -118,9 +118,4 @@ fn show(out: &Output, erasure: &ErasureInfo) {
         ("Completed", optional(erasure.completed_ms.map(time))),
         ("Waiting for", waiting(erasure)),
     ]);
-    for projection in &erasure.missed_projections {
-        out.note(format!(
-            "warning: the projection {projection} may not have been told; check its read model"
-        ));
-    }
 }

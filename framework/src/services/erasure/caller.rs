@@ -114,31 +114,10 @@ pub(crate) async fn status(
     let Erasure { shard, digest } = Erasure::of(entity, &shared.map);
     match ask_about(shared, entity, |shard| read(shared, shard, Request::Status { digest })).await?
     {
-        Response::Status(status) => with_inherited(shared, status).await.map(Some),
+        Response::Status(status) => Ok(Some(status)),
         Response::NotFound | Response::Unsupported(_) => Ok(None),
         other => Err(unexpected(shard, other)),
     }
-}
-
-/// Adds the projections that missed an erasure which was complete before its shard was split off.
-/// Only the register in which it was committed has them.
-async fn with_inherited(
-    shared: &Arc<NodeContext>,
-    mut status: ErasureStatus,
-) -> Result<ErasureStatus, AskError> {
-    let Erasure { mut shard, digest } = status.erasure;
-    let map = shared.map.get();
-    while let Some(split) = map.origin(shard)
-        && status.completed.is_some()
-        && status.missed_projections.is_empty()
-    {
-        shard = split.parent;
-        match read(shared, shard, Request::Status { digest }).await? {
-            Response::Status(earlier) => status.missed_projections = earlier.missed_projections,
-            _ => break,
-        }
-    }
-    Ok(status)
 }
 
 pub(crate) async fn pending(shared: &Arc<NodeContext>, limit: usize) -> Listed<ErasureStatus> {

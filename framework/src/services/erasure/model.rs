@@ -26,10 +26,9 @@ pub struct ErasureStatus {
     /// What holds the erasure up before the nodes can purge, or after they have: the backups or
     /// another site.
     pub waiting_for: Option<String>,
-    /// The projections that may not have been told. Erase the entity from their read models by hand.
-    /// A version that no longer runs is listed as `NAME (version N)`, unless it was
-    /// [forgotten](crate::projection::Projections::forget).
-    pub missed_projections: Vec<String>,
+    /// Nodes of cluster level 9 require this field in a message.
+    #[serde(skip_deserializing)]
+    pub(super) missed_projections: [(); 0],
 }
 
 /// The stages of an erasure, in order. The entity is unavailable in all of them.

@@ -1,10 +1,6 @@
 //! Taking erasures through their stages, in the shards that this node owns.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use duractor_journal::{Member, Seq, ShardId, erasure::Erasure};
 use futures_util::future::{join_all, try_join_all};
@@ -36,8 +32,6 @@ const CONFIRM_INTERVAL: Duration = Duration::from_millis(500);
 struct Ready {
     shard: ShardId,
     erasures: Vec<Open>,
-    /// The projections that were not told, with the erasure's event.
-    missed: Vec<(Seq, String)>,
 }
 
 impl Ready {
@@ -102,7 +96,7 @@ fn note(service: &Erasures, shard: ShardId, result: Result<(), AskError>) {
 async fn ready(service: &Erasures, shard: ShardId, max: usize) -> Result<Ready, AskError> {
     let unprepared: Vec<_> =
         service.register(shard).await?.unprepared().take(max).cloned().collect();
-    let mut ready = Ready { shard, erasures: Vec::new(), missed: Vec::new() };
+    let mut ready = Ready { shard, erasures: Vec::new() };
     // The request evicts the entity too, unless it failed without knowing its outcome.
     let erased = digests(&unprepared);
     let evict = |entity: &_| erased.contains(entity);
@@ -118,14 +112,16 @@ async fn ready(service: &Erasures, shard: ShardId, max: usize) -> Result<Ready, 
     for open in unprepared {
         let mut behind = service.shared.observed.readers.behind(&open.kind, shard, open.position);
         behind.retain(|_| open.flags & HAS_NOTICE != 0);
-        if !behind.is_empty() {
-            let waiting =
-                format!("the projection {} has not reached an erasure", behind.join(", "));
+        let waiting = match behind.is_empty() {
+            true => inventory.obstacle(&service.shared, &open.kind),
+            false => {
+                Some(format!("the projection {} has not reached an erasure", behind.join(", ")))
+            }
+        };
+        if let Some(waiting) = waiting {
             service.state().prepare_errors.insert(shard, waiting);
             break;
         }
-        let untold = inventory.untold(&service.shared, &open.kind, open.flags & HAS_NOTICE != 0);
-        ready.missed.extend(untold.into_iter().map(|name| (open.seq, name)));
         ready.erasures.push(open);
     }
     Ok(ready)
@@ -158,7 +154,7 @@ async fn clean(
     ready: Ready,
     mut needs: Vec<(ShardId, Seq)>,
 ) -> Result<(), AskError> {
-    let Ready { shard, erasures, missed } = ready;
+    let Ready { shard, erasures } = ready;
     let shards = &service.map();
     references::clean_wakeup_index(service, shard, &digests(&erasures)).await?;
     // The entities' former shards have named them too.
@@ -176,19 +172,11 @@ async fn clean(
         let notice = Erasure::of(&notice::entity_of(open.erasure, shards)?, shards);
         events.push(register::erased(notice, IS_NOTICE, ""));
     }
-    let projections: BTreeSet<_> = missed.iter().map(|(_, name)| name.clone()).collect();
     needs.retain(|(of, seq)| *of != shard && *seq > Seq::ZERO);
     let through = erasures.last().map_or(Seq::ZERO, |open| open.seq);
-    events.push(Step::Prepared { through, needs, missed }.to_event().map_err(AskError::Codec)?);
-    service.append(shard, events).await?;
-    for projection in projections {
-        tracing::error!(
-            projection,
-            shard = shard.0,
-            "a projection has missed erasures; its read model may still have their data"
-        );
-    }
-    Ok(())
+    let prepared = Step::Prepared { through, needs, missed: Vec::new() };
+    events.push(prepared.to_event().map_err(AskError::Codec)?);
+    service.append(shard, events).await
 }
 
 /// Asks every member how far it has purged, and completes the erasures of which no copy is left.

@@ -42,7 +42,8 @@ pub(super) enum Step {
     #[event(name = "trimmed")]
     Trimmed { entity: EntityId, to: Seq },
     /// Nothing refers to the entities that were erased up to the event `through`. They are gone once
-    /// every node has purged up to this event, and up to `needs` in other shards.
+    /// every node has purged up to this event, and up to `needs` in other shards. Only earlier
+    /// releases wrote anything in `missed`.
     #[event(name = "prepared")]
     Prepared { through: Seq, needs: Vec<(ShardId, Seq)>, missed: Vec<(Seq, String)> },
     /// The erasures up to the event `through` are complete.
@@ -88,8 +89,6 @@ pub(super) struct Register {
     pub(super) rounds: VecDeque<Round>,
     /// When the erasures up to each event were completed.
     pub(super) completed: BTreeMap<Seq, Timestamp>,
-    /// The projections that missed an erasure, by its event.
-    pub(super) missed: BTreeMap<Seq, Vec<String>>,
     /// How far each entity is trimmed, and the event that says so.
     pub(super) trimmed: BTreeMap<EntityId, (Seq, Seq)>,
     /// The last event that gave the nodes something to purge.
@@ -119,12 +118,9 @@ impl Register {
                     self.trimmed.insert(entity, (to, seq));
                     self.to_purge = seq;
                 }
-                Step::Prepared { through, mut needs, missed } => {
+                Step::Prepared { through, mut needs, .. } => {
                     needs.push((shards.of(&record.entity), seq));
                     self.rounds.push_back(Round { through, needs });
-                    missed
-                        .into_iter()
-                        .for_each(|(of, name)| self.missed.entry(of).or_default().push(name));
                     (self.prepared, self.to_purge) = (through, seq);
                 }
                 Step::Completed { through } => {

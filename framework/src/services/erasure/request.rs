@@ -270,7 +270,8 @@ async fn commit(
     Ok(None)
 }
 
-/// Returns the atomic append that commits an erasure, with its notice if a projection needs one.
+/// Returns the atomic append that commits an erasure, with its notice. A projection may need that
+/// even if this node has not registered it.
 pub(super) fn batches(
     service: &Erasures,
     register: &Register,
@@ -279,15 +280,10 @@ pub(super) fn batches(
 ) -> Result<Vec<AppendBatch>, AskError> {
     let shards = &service.map();
     let erasure = Erasure::of(entity, shards);
-    let is_projected = service.shared.observed.readers.follows(entity.kind());
-    let flags = if is_projected { flags | HAS_NOTICE } else { flags };
-    let events = vec![register::erased(erasure, flags, entity.kind())];
+    let events = vec![register::erased(erasure, flags | HAS_NOTICE, entity.kind())];
     let batch = service.batch(shard, register, events)?;
     if service.shared.map.of(entity) != shard {
         return Err(AskError::unavailable(shard, "it was split during the erasure"));
-    }
-    if !is_projected {
-        return Ok(vec![batch]);
     }
     let (entity, events) = (notice::entity_of(erasure, shards)?, vec![notice::event(entity)]);
     // The notice comes first, so a projection that has passed the erasure has read it.

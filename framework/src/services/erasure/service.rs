@@ -224,7 +224,7 @@ impl Erasures {
             completed,
             pending_nodes,
             waiting_for,
-            missed_projections: register.missed.get(&seq).cloned().unwrap_or_default(),
+            missed_projections: [],
         })
     }
 }

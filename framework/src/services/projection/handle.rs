@@ -164,8 +164,7 @@ impl Projections {
     }
 
     /// Records that you have removed the read model of a version that is retired or no longer
-    /// registered. Until then, erasures list it in
-    /// [`missed_projections`](crate::erasure::ErasureStatus::missed_projections).
+    /// registered. Until then, the [erasures](crate::erasure) of its kinds wait for it.
     ///
     /// # Errors
     ///

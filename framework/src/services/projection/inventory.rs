@@ -1,5 +1,5 @@
-//! The entity that lists every version of a projection that has run, so that an erasure can name
-//! the read models that it does not reach.
+//! The entity that lists every version of a projection that has run, so that an erasure can wait
+//! for the read models that no longer do.
 //!
 //! It omits local sinks whose [files](super::files) the nodes remove by themselves.
 
@@ -148,24 +148,21 @@ impl Inventory {
         update(shared, None).await.map(Self)
     }
 
-    /// Names the read models that an erasure does not reach, however long it waits. It has no notice
-    /// if the node that committed it had no projection of the kind.
-    pub(crate) fn untold(&self, shared: &NodeContext, kind: &str, has_notice: bool) -> Vec<String> {
+    /// Returns why an erasure must wait, if a read model of its kind does not run on this node. A
+    /// standby waits for none, because its projections start over when it is promoted.
+    pub(crate) fn obstacle(&self, shared: &NodeContext, kind: &str) -> Option<String> {
+        if !shared.admission.is_active() || planted!(RetiredModelsIgnored) {
+            return None;
+        }
         let readers = &shared.observed.readers;
         let running = || readers.all().iter().filter(|it| !readers.is_retired(it));
-        let mut untold: Vec<_> = (self.0.iter())
+        let Model { name, version, .. } = (self.0.iter())
             .filter(|model| model.kinds.iter().any(|it| it == kind))
-            .filter(|model| !running().any(|it| model.is(it.name, it.version)))
-            .filter(|_| !planted!(RetiredModelsIgnored))
-            .map(|model| format!("{} (version {})", model.name, model.version))
-            .collect();
-        // A standby writes no notice for an entity that it never had.
-        if !has_notice && shared.admission.is_active() {
-            let following = running().filter(|it| it.kinds.contains(&kind));
-            untold.extend(following.map(|it| it.name.to_owned()));
-        }
-        untold.dedup();
-        untold
+            .find(|model| !running().any(|it| model.is(it.name, it.version)))?;
+        Some(format!(
+            "version {version} of the projection {name} does not run; run it again, or remove its \
+             data and run `duractor projections forget {name} --version {version}`"
+        ))
     }
 }
 

@@ -107,6 +107,9 @@ impl Sink<Moved> for Model {
             tables.rows.entry((version, key)).or_insert((batch.shard, Vec::new())).1.push(by);
             tables.live.extend((!is_replay).then_some(by));
         }
+        for change in batch.changes.iter().filter(|it| it.event().is_none()) {
+            tables.rows.remove(&(version, change.entity.key().to_owned()));
+        }
         tables.positions.insert((version, batch.shard), (self.token(worker), batch.through));
         misreports.map_or(Ok(()), |_| Err(SinkError::rejected("the connection was lost")))
     }

@@ -92,6 +92,5 @@ fn info(status: ErasureStatus) -> ErasureInfo {
         completed_ms: status.completed.map(|at| at.0),
         pending_nodes: nodes.map(|it| Problem { node: it.node.0, message: it.reason }).collect(),
         waiting_for: status.waiting_for,
-        missed_projections: status.missed_projections,
     }
 }

@@ -110,7 +110,7 @@ async fn reset_projection(
     done(format!("the projection {name} is reset, and starts again from the first event"))
 }
 
-/// Records that a retired version's read model was removed, so that erasures no longer list it.
+/// Records that a retired version's read model was removed, so that erasures no longer wait for it.
 #[utoipa::path(post, path = "/api/v1/projections/{name}/forget", tag = "projections",
     params(NamePath), request_body = ProjectionRequest,
     responses((status = OK, description = "The version is forgotten", body = Done)))]

@@ -45,7 +45,7 @@ async fn marker_is_in_no_file_after_an_erasure() {
     check(&served.node).await;
     let done = served.until(&format!("{ROUTE}/erasure"), |it| it["stage"] == "complete").await;
     assert_eq!(traces(served.dir.path()), [] as [PathBuf; 0]);
-    assert_eq!((&done["missed_projections"], directory.0.lock().unwrap().len()), (&json!([]), 2));
+    assert_eq!(directory.0.lock().unwrap().len(), 2);
     assert_eq!(served.post(&format!("{ROUTE}/erase"), json!({})).await.body, done);
     for route in ["", "/state", "/events"] {
         let reply = served.get_as(Some(ROOT), &format!("{ROUTE}{route}")).await;

@@ -277,8 +277,8 @@ impl Sink<Noted> for Database {
 
 /// A site's list of read models is lost with its disks, but their database is not.
 #[tokio::test(start_paused = true)]
-async fn a_rebuilt_site_names_an_earlier_read_model_only_if_it_registers_that_version() {
-    for (registered, missed) in [(&[1, 2][..], &["notes (version 1)"][..]), (&[2], &[])] {
+async fn a_rebuilt_site_waits_for_an_earlier_read_model_only_if_it_registers_that_version() {
+    for registered in [&[1, 2][..], &[2]] {
         let ((net, disks), database) = (setup(), Database::default());
         let with = |dir, versions: &[u32]| {
             let query = EventQuery::of::<Notes<KEPT>>;
@@ -305,9 +305,12 @@ async fn a_rebuilt_site_names_an_earlier_read_model_only_if_it_registers_that_ve
         eventually(async || database.versions() == [1, 2]).await;
         let entity = EntityId::new("kept", "k").unwrap();
         a.erase(&entity).await.unwrap();
+        if registered.contains(&1) {
+            waits_for(&a, &entity, "forget notes --version 1").await;
+            a.projections().forget("notes", 1).await.unwrap();
+        }
         completes(&a, &entity).await;
         assert!(!database.versions().contains(&2));
-        assert_eq!(a.erasure_status(&entity).await.unwrap().unwrap().missed_projections, missed);
         stop([a, b]).await;
     }
 }

@@ -116,8 +116,8 @@ async fn erasure_removes_the_file_of_a_projection_that_is_not_registered() {
     let node = Node::builder(dir).shards(3).register(Tally).start().await.unwrap();
     assert!(contains(dir, "someone-erased"));
     node.erase(&id("someone-erased")).await.unwrap();
-    let erased = node.wait_erased(&id("someone-erased")).await.unwrap().unwrap();
-    assert!(!file(dir).exists() && erased.missed_projections.is_empty());
+    node.wait_erased(&id("someone-erased")).await.unwrap().unwrap();
+    assert!(!file(dir).exists());
     node.shutdown().await;
     assert_eq!(run(dir, BY_SUM, &[]).await, ("kept".into(), 1));
 }

@@ -1,6 +1,6 @@
 //! What most features use.
 
-pub(crate) use duractor::{config::Config, erasure::ErasureStatus};
+pub(crate) use duractor::config::Config;
 
 #[allow(unused_imports)]
 pub(crate) use super::{

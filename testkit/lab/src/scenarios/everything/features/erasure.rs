@@ -63,11 +63,11 @@ impl Erasure {
         };
         for (index, diary) in open.iter().enumerate() {
             let id = entities::id_of(*diary);
-            let status = match swarm.primary().ask(async |it| it.erasure_status(&id).await).await {
-                Ok(Some(status)) if status.completed.is_some() => status,
+            match swarm.primary().ask(async |it| it.erasure_status(&id).await).await {
+                Ok(Some(status)) if status.completed.is_some() => {}
                 other => return Ok(Some(format!("diary {diary}: {other:?}"))),
-            };
-            if let Some(copy) = self.find_copy(swarm, *diary, &status) {
+            }
+            if let Some(copy) = self.find_copy(swarm, *diary) {
                 return violated(format!(
                     "S: the erasure of diary {diary} is complete, but {copy}"
                 ));
@@ -86,7 +86,7 @@ impl Erasure {
         Ok(None)
     }
 
-    fn find_copy(&self, swarm: &Swarm, diary: usize, status: &ErasureStatus) -> Option<String> {
+    fn find_copy(&self, swarm: &Swarm, diary: usize) -> Option<String> {
         let old_keys = self.old_keys.lock().remove(&diary).unwrap_or_default();
         for world in swarm.worlds() {
             // Without a key of its own, it stays in objects from which no restore takes it.
@@ -100,7 +100,7 @@ impl Erasure {
                 return Some(format!("its key is in {name} of world {}", world.number));
             }
         }
-        swarm.features.iter().find_map(|(_, feature)| feature.copy_of(swarm, diary, status))
+        swarm.features.iter().find_map(|(_, feature)| feature.copy_of(swarm, diary))
     }
 }
 

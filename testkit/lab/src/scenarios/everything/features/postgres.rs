@@ -164,7 +164,7 @@ impl Feature for Postgres {
         })
     }
 
-    fn copy_of(&self, swarm: &Swarm, diary: usize, _: &ErasureStatus) -> Option<String> {
+    fn copy_of(&self, swarm: &Swarm, diary: usize) -> Option<String> {
         for world in swarm.worlds() {
             let Some(database) = self.of(&world) else { continue };
             if database.contains(&entities::secret_of(diary))

@@ -6,8 +6,8 @@
 
 use duractor::{
     projection::{
-        Batch, FailurePolicy, ProjectionPhase, ProjectionSpec, ProjectionStatus, Resume, Sink,
-        SinkError, Worker,
+        Batch, FailurePolicy, ProjectionError, ProjectionPhase, ProjectionSpec, ProjectionStatus,
+        Resume, Sink, SinkError, Worker,
     },
     query::{Action, EventCursor},
 };
@@ -241,7 +241,23 @@ impl ReadModels {
         } else {
             world.retry("a reset", async |node| node.projections().reset(NAME).await).await?;
         }
-        self.check_database(swarm, false).await
+        self.check_database(swarm, false).await?;
+        self.drop_retired(swarm).await
+    }
+
+    /// Drops the primary's tables of earlier versions and forgets them, so that erasures continue.
+    async fn drop_retired(&self, swarm: &Swarm) -> Checked {
+        let world = swarm.primary();
+        for version in 1..self.version() {
+            let site = world.layout().site;
+            self.outside.lock().tables.remove(&(site, version));
+            let forget = async |node: &Node| match node.projections().forget(NAME, version).await {
+                Err(ProjectionError::Unknown { .. }) => Ok(()),
+                forgotten => forgotten,
+            };
+            world.retry("a retired read model to be forgotten", forget).await?;
+        }
+        Ok(())
     }
 
     /// Lets a release without the projection delete events. The projection and an earlier cursor
@@ -319,7 +335,10 @@ impl Feature for ReadModels {
     }
 
     fn recover<'a>(&'a self, swarm: &'a Swarm, _: Rng) -> Step<'a> {
-        Box::pin(self.check_database(swarm, true))
+        Box::pin(async move {
+            self.check_database(swarm, true).await?;
+            self.drop_retired(swarm).await
+        })
     }
 
     fn mistakes<'a>(&'a self, swarm: &'a Swarm, rng: Rng) -> Vec<Mistake<'a>> {
@@ -346,24 +365,19 @@ impl Feature for ReadModels {
     }
 
     /// Looks at the primary's tables. A standby runs no projection that could clean its own.
-    fn copy_of(&self, swarm: &Swarm, diary: usize, status: &ErasureStatus) -> Option<String> {
+    fn copy_of(&self, swarm: &Swarm, diary: usize) -> Option<String> {
         let (primary, newest) = (swarm.primary(), self.version());
         let (site, outside) = (primary.layout().site, self.outside.lock());
         // An operator who rebuilds a site drops its retired read models.
         let is_dropped = |version: u32, table: &Table| {
             site.is_some() && version < newest && table.world != primary.number
         };
-        let is_admitted = |version: u32| {
-            let retired = format!("{NAME} (version {version})");
-            status.missed_projections.iter().any(|it| *it == retired || it == NAME)
-        };
         let mut tables = outside
             .tables
             .iter()
             .filter(|((of, version), it)| *of == site && !is_dropped(*version, it));
-        let ((_, version), _) = tables.find(|((_, version), table)| {
-            table.rows.get(&diary).is_some_and(|row| !row.is_empty()) && !is_admitted(*version)
-        })?;
+        let ((_, version), _) =
+            tables.find(|(_, table)| table.rows.get(&diary).is_some_and(|row| !row.is_empty()))?;
         Some(format!("it is in version {version} of the read model"))
     }
 }

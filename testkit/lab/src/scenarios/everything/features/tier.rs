@@ -277,7 +277,7 @@ impl Feature for Tier {
         })
     }
 
-    fn copy_of(&self, _: &Swarm, diary: usize, _: &ErasureStatus) -> Option<String> {
+    fn copy_of(&self, _: &Swarm, diary: usize) -> Option<String> {
         self.find(&entities::secret_of(diary), true).map(|place| format!("it is in {place}"))
     }
 }

@@ -3,7 +3,7 @@
 mod client;
 mod world;
 
-use duractor::{config::Config, erasure::ErasureStatus};
+use duractor::config::Config;
 use futures_util::future::{LocalBoxFuture, ready};
 
 pub(crate) use self::{
@@ -113,9 +113,8 @@ pub(crate) trait Feature: Send + Sync {
     /// which it has acted.
     fn check<'a>(&'a self, swarm: &'a Swarm, rng: Rng) -> Step<'a>;
 
-    /// Describes a copy of an erased diary in this feature's outside systems, unless the erasure's
-    /// status admits to it.
-    fn copy_of(&self, swarm: &Swarm, diary: usize, status: &ErasureStatus) -> Option<String> {
+    /// Describes a copy of an erased diary in this feature's outside systems.
+    fn copy_of(&self, swarm: &Swarm, diary: usize) -> Option<String> {
         None
     }
 }
