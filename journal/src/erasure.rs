@@ -27,6 +27,10 @@ pub const ERASED: &str = "erased";
 /// already complete then.
 pub const INHERITED: &str = "inherited";
 
+/// The name of the event after which a shard accepts no new entities of a tenant. Its payload is
+/// the [`tenant_digest`]. The journal only passes it on in a split; the shard's owner enforces it.
+pub const TENANT_ERASED: &str = "tenant-erased";
+
 /// The most erasures that are recorded in one batch.
 const EVENTS_PER_BATCH: usize = 256;
 
@@ -79,6 +83,21 @@ impl fmt::Display for Erasure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         data_encoding::HEXLOWER.encode_write(&self.digest, f)
     }
+}
+
+/// Identifies an erased tenant without naming it.
+#[must_use]
+pub fn tenant_digest(name: &str) -> [u8; 32] {
+    let mut digest = [0; 32];
+    digest.copy_from_slice(aws_lc_rs::digest::digest(&SHA256, name.as_bytes()).as_ref());
+    digest
+}
+
+/// Returns the digest of the tenant whose erasure a record commits, if any.
+#[must_use]
+pub fn erased_tenant(record: &EventRecord) -> Option<[u8; 32]> {
+    let is_tombstone = record.entity.kind() == REGISTER && &*record.event.name == TENANT_ERASED;
+    record.event.payload.first_chunk().copied().filter(|_| is_tombstone)
 }
 
 /// Returns a shard's register. `shard` is taken modulo the number of shards.
@@ -156,8 +175,12 @@ pub async fn prepare_split(
     let mut events = BTreeMap::new();
     let mut chunks = journal.replay(&register_of(parent, map), ReplayRange::ALL);
     while let Some(chunk) = chunks.next().await {
-        for erasure in chunk?.iter().filter_map(|record| Erasure::recorded_by(record, map)) {
-            if map.of_hash(erasure.hash64()) == child {
+        for record in chunk? {
+            if let Some(digest) = erased_tenant(&record) {
+                events.insert(digest, record.event);
+            } else if let Some(erasure) = Erasure::recorded_by(&record, map)
+                && map.of_hash(erasure.hash64()) == child
+            {
                 let event = NewEvent { tags: vec![INHERITED.into()], ..erasure.event(&[]) };
                 events.insert(erasure.digest, event);
             }
@@ -177,8 +200,9 @@ async fn append_missing(
     let mut expected_seq = Seq::ZERO;
     while let Some(chunk) = chunks.next().await {
         for record in chunk? {
-            if let Some(erasure) = Erasure::recorded_by(&record, 1) {
-                events.remove(&erasure.digest);
+            let erased = Erasure::recorded_by(&record, 1).map(|erasure| erasure.digest);
+            if let Some(digest) = erased.or_else(|| erased_tenant(&record)) {
+                events.remove(&digest);
             }
             expected_seq = record.seq;
         }
@@ -205,5 +229,9 @@ mod tests {
         assert_eq!(erasure.hash64(), EntityId::new("order", "17").unwrap().hash64());
         assert_eq!(erasure.event(&[7]).payload, [&erasure.digest[..], &[7]].concat());
         assert_eq!(register_of(ShardId(0), 1).to_string(), "duractor.erasures/0-0");
+        assert_eq!(
+            (TENANT_ERASED, &*data_encoding::HEXLOWER.encode(&tenant_digest("abc"))),
+            ("tenant-erased", "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad")
+        );
     }
 }

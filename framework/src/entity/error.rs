@@ -239,7 +239,8 @@ pub enum AskError {
         /// The entity.
         entity: EntityId,
     },
-    /// The entity was [erased](crate::erasure). It has no state, and its key can never be used again.
+    /// The entity or its tenant was [erased](crate::erasure). It has no state, and its key can
+    /// never be used again.
     #[error("{entity} was erased")]
     Erased {
         /// The entity.

@@ -223,16 +223,17 @@ impl TenantNode {
     }
 
     /// [Erases](crate::erasure) all entities of the tenant, and discards their pending deliveries.
-    /// **This cannot be undone**, and their keys can never be used again in this tenant.
+    /// **This cannot be undone**, and the tenant's name can never be used again: commands fail with
+    /// [`AskError::Erased`], whatever their key.
     ///
-    /// Stop the tenant's traffic first, because commands with other keys create new entities. The
-    /// nodes remove the data in the background; see [`Node::is_purged`]. If the call fails or its
+    /// The nodes remove the data in the background; see [`Node::is_purged`]. If the call fails or its
     /// future is dropped, repeat it to erase the rest.
     ///
     /// # Errors
     ///
     /// - [`EraseError::Unsupported`] for the default tenant.
-    /// - [`EraseError::TenantInUse`] if new entities keep appearing.
+    /// - [`EraseError::TenantInUse`] if an entity stays locked by a transaction.
+    /// - [`EraseError::Ask`] during an upgrade from a release that cannot refuse new entities.
     /// - [`EraseError::Interrupted`] if a shard is unavailable.
     pub async fn erase_all(&self) -> Result<TenantErasure, EraseError> {
         self.erase_until(None).await

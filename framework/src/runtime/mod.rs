@@ -12,6 +12,7 @@ pub(crate) mod command_counters;
 pub(crate) mod dispatch;
 pub(crate) mod encryption;
 pub(crate) mod entity_ref;
+pub(crate) mod erased_tenants;
 pub(crate) mod error;
 pub(crate) mod failing_work;
 pub(crate) mod feeds;

@@ -50,6 +50,7 @@ use crate::{
     runtime::{
         clock_watch::ClockWatch,
         command_counters::CommandCounters,
+        erased_tenants::ErasedTenants,
         failing_work::{FailingWork, ShardFailures},
         feeds::Feeds,
         lineage_watch::LineageWatch,
@@ -197,6 +198,7 @@ pub(crate) struct Shard {
     pub(crate) hold: ShardOwnership,
     pub(crate) runs: Arc<SingletonTracker>,
     pub(crate) failures: ShardFailures,
+    pub(crate) erased_tenants: ErasedTenants,
 }
 
 impl Shard {
@@ -205,6 +207,7 @@ impl Shard {
             hold: ShardOwnership::new(shard),
             runs: Arc::default(),
             failures: ShardFailures::default(),
+            erased_tenants: ErasedTenants::default(),
         }
     }
 }

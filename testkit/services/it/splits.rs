@@ -55,6 +55,21 @@ fn listing_locks_and_erasures_carry_over() {
     });
 }
 
+#[test]
+fn erased_tenant_stays_closed_in_a_new_shard() {
+    passes(sim(3).shards(1), 1, async |world: World| {
+        // The cluster records its level.
+        world.advance(secs(2)).await;
+        let acme = world.node(1).unwrap().tenant(duractor::tenant::Tenant::new("acme").unwrap());
+        acme.erase_all().await.unwrap();
+        split(&world, 2, 0).await;
+        for key in 0..KEYS {
+            let created = acme.entity::<Counter>(&key.to_string()).unwrap().ask(Count).await;
+            assert!(matches!(created, Err(AskError::Erased { .. })), "{created:?}");
+        }
+    });
+}
+
 /// Repeats an operation while node 2 splits shards.
 async fn during_splits(world: &World, shards: [u16; 2], mut operation: impl AsyncFnMut()) {
     let is_done = std::cell::Cell::new(false);

@@ -23,8 +23,8 @@ pub(crate) enum TenantsCommand {
     List,
     /// Erase all entities of a tenant from every node; this cannot be undone
     ///
-    /// Stop the tenant's traffic first. Its keys can never be used again. It is safe to repeat the
-    /// command. Needs the admin role.
+    /// The tenant's name can never be used again. It is safe to repeat the command. Needs the admin
+    /// role.
     Erase {
         /// The tenant
         tenant: Tenant,
@@ -58,7 +58,9 @@ impl Remote<'_> {
         flags: Confirmed,
         wait: Option<Duration>,
     ) -> Result {
-        let warning = format!("This destroys all data of the tenant {tenant}.");
+        let warning = format!(
+            "This destroys all data of the tenant {tenant}, and its name can never be used again."
+        );
         self.out.confirm(flags.yes, &warning, tenant.as_str())?;
         let route = |below| Route::api("tenants").segment(tenant.as_str()).segment(below);
         let mut bar = Bar::new(self.out);

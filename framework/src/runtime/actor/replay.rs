@@ -126,7 +126,7 @@ pub(super) fn take(
 }
 
 /// Classifies a read error.
-fn halt(error: JournalError) -> Halt {
+pub(super) fn halt(error: JournalError) -> Halt {
     match error {
         JournalError::Corrupt(_) => Halt::Quarantine(error.to_string()),
         JournalError::Tier { .. } => Halt::Refuse(AskError::Journal(error)),

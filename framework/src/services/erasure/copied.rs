@@ -1,7 +1,10 @@
 //! Repeating the erasures of another site, which this one then completes on its own, and telling
 //! that site how far they have come.
 
-use duractor_journal::{EntityId, EventRecord, Seq, ShardId, erasure::Erasure};
+use duractor_journal::{
+    EntityId, EventRecord, Seq, ShardId,
+    erasure::{Erasure, erased_tenant},
+};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -14,6 +17,8 @@ use crate::entity::error::AskError;
 
 /// The number of entities that are listed at a time.
 const PAGE: usize = 4096;
+/// The flag of a copied erasure whose digest is that of a tenant.
+const IS_TENANT: u8 = 128;
 
 /// An erasure that another site has committed.
 #[derive(Serialize, Deserialize)]
@@ -33,12 +38,26 @@ impl CopiedErasure {
         let copied = Self { erasure, flags: flags & NO_TRANSACTIONS, kind, entity: None };
         (flags & IS_NOTICE == 0).then_some(copied)
     }
+
+    /// Returns the tenant's tombstone that a record commits, for one of this site's shards.
+    pub(crate) fn of_tenant(record: &EventRecord, shard: ShardId) -> Option<Self> {
+        let erasure = Erasure { shard, digest: erased_tenant(record)? };
+        Some(Self { erasure, flags: IS_TENANT, kind: String::new(), entity: None })
+    }
+
+    /// Returns the hash that determines the erasure's shard. A tombstone is for every shard.
+    pub(crate) fn hash64(&self) -> Option<u64> {
+        (self.flags != IS_TENANT).then(|| self.erasure.hash64())
+    }
 }
 
 impl Erasures {
     /// Commits an erasure in a shard that this node owns, unless it is recorded there.
     pub(crate) async fn copy(&self, shard: ShardId, copied: CopiedErasure) -> Result<(), AskError> {
         let CopiedErasure { erasure, flags, kind, mut entity } = copied;
+        if flags == IS_TENANT {
+            return self.add_tombstone(shard, erasure.digest).await;
+        }
         let register = self.register(shard).await?;
         if register.erased.contains_key(&erasure.digest) {
             return Ok(());

@@ -103,10 +103,10 @@ pub enum EraseError {
     /// The request failed like a command. It is safe to repeat.
     #[error(transparent)]
     Ask(#[from] AskError),
-    /// A tenant still has entities after several passes, because it is in use. It is safe to repeat.
+    /// Some of a tenant's entities did not become free within a few seconds. It is safe to repeat.
     #[error(
-        "the tenant {tenant} is partly erased, but its entities are still being created or are \
-         locked; stop its traffic and repeat the erasure"
+        "the tenant {tenant} is partly erased, but some of its entities are locked by a \
+         transaction or are busy; repeat the erasure"
     )]
     TenantInUse {
         /// The tenant.

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! erased    = digest [flags kind]     the journal's record; a restore writes only the digest
+//! tenant-erased = digest              a tenant's tombstone, see `runtime::erased_tenants`
 //! trimmed, prepared, completed        see `Step`
 //! ```
 

@@ -2,7 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use duractor_journal::{AppendBatch, EntityId, Head, Seq, ShardId, Tenant, erasure::Erasure};
+use duractor_journal::{
+    AppendBatch, EntityId, Head, Seq, ShardId, Tenant,
+    erasure::{Erasure, tenant_digest},
+};
 use tokio::{
     sync::oneshot,
     time::{Instant, sleep, timeout, timeout_at},
@@ -21,11 +24,11 @@ use crate::{
         system_state::{SystemState, is_reserved},
     },
     runtime::{
-        mailbox::EntityRegistry,
+        mailbox::{EntityRegistry, Mailbox},
         service::Inbound,
         system_commands::{Removal, announce_removal, inspect_system_state},
     },
-    services::erasure_notice as notice,
+    services::{erasure_notice as notice, export::await_import},
     support::task::deadline,
 };
 
@@ -96,6 +99,12 @@ async fn sweep(
     after: Option<EntityId>,
 ) -> Result<Response, AskError> {
     let shared = &service.shared;
+    if let Some(reason) = cannot_erase(service) {
+        return Ok(Response::Unsupported(reason));
+    }
+    if after.is_none() {
+        close(service, shard, tenant).await?;
+    }
     let until = deadline(SWEEP_TIME);
     let listed = shared.journal.entities(shard, after.as_ref(), SWEEP_ENTITIES).await;
     let listed = listed.map_err(AskError::journal)?;
@@ -106,13 +115,11 @@ async fn sweep(
         if !tenant.owns(&entity) || is_reserved(entity.kind()) {
             continue;
         }
-        swept.found += 1;
         match erase(service, shard, &entity, Manner::WithTenant).await {
             Ok(Response::Status(_)) => {
                 swept.erased += 1;
                 last_erased = Some(entity.clone());
             }
-            Ok(unsupported @ Response::Unsupported(_)) => return Ok(unsupported),
             Ok(_) => {}
             Err(error) => {
                 // Report the progress first. The next step meets the error again if it persists.
@@ -120,6 +127,7 @@ async fn sweep(
                 break;
             }
         }
+        swept.found += 1;
         if Instant::now() >= until {
             swept.next = Some(entity);
             break;
@@ -128,17 +136,45 @@ async fn sweep(
     Ok(Response::Swept(Swept { at: shared.env.clock.now(), ..swept }))
 }
 
+/// Commits a tenant's tombstone, and waits until no write that creates one of its entities is under
+/// way in the shard. A scan then finds all that will ever exist.
+async fn close(service: &Erasures, shard: ShardId, tenant: &Tenant) -> Result<(), AskError> {
+    let shared = &service.shared;
+    shared.admission.check_active(shard)?;
+    service.add_tombstone(shard, tenant_digest(tenant.as_str())).await?;
+    await_import(shared, shard).await;
+    let kinds = shared.all_kinds().ok_or(AskError::ShuttingDown)?;
+    let kinds = kinds.iter().filter(|it| !is_reserved(it.name()));
+    let kinds: Vec<_> = kinds.filter_map(|it| shared.registry(it.name())).collect();
+    // An entity that was loaded before the tombstone could still write its first event.
+    let is_concerned = |it: &Mailbox| tenant.owns(&it.id) && it.shard() == shard;
+    let mut loaded: Vec<_> = kinds.iter().flat_map(|kind| kind.all(is_concerned)).collect();
+    let until = deadline(PATIENCE);
+    loop {
+        for mailbox in std::mem::take(&mut loaded) {
+            let head = shared.journal.head_from(&mailbox.id, Seq::MAX).await;
+            if head.map_err(AskError::journal)?.last_seq == Seq::ZERO && mailbox.erased() {
+                loaded.push(mailbox);
+            }
+        }
+        if loaded.is_empty() {
+            return Ok(());
+        } else if Instant::now() >= until {
+            return Err(AskError::unavailable(shard, "entities of the tenant are busy"));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
 async fn status(service: &Erasures, erasure: Erasure) -> Result<Response, AskError> {
     let register = service.register(erasure.shard).await?;
     Ok(service.status(&register, erasure).map_or(Response::NotFound, Response::Status))
 }
 
-/// Returns why an entity cannot be erased on this node, regardless of its state.
-fn unsupported(service: &Erasures, entity: &EntityId) -> Option<String> {
+/// Returns why this node can erase nothing.
+fn cannot_erase(service: &Erasures) -> Option<String> {
     let shared = &service.shared;
-    if is_reserved(entity.kind()) {
-        Some(format!("{} is one of the framework's own kinds", entity.kind()))
-    } else if shared.journal.purger().is_none() {
+    if shared.journal.purger().is_none() {
         Some("the node's journal does not implement erasure".to_owned())
     } else if shared.router.is_some() && service.cluster.is_none() {
         Some("the node has replicas, but no cluster that lists them".to_owned())
@@ -153,7 +189,10 @@ async fn erase(
     entity: &EntityId,
     manner: Manner,
 ) -> Result<Response, AskError> {
-    if let Some(reason) = unsupported(service, entity) {
+    let reserved = || format!("{} is one of the framework's own kinds", entity.kind());
+    if let Some(reason) =
+        is_reserved(entity.kind()).then(reserved).or_else(|| cannot_erase(service))
+    {
         return Ok(Response::Unsupported(reason));
     }
     service.shared.admission.check_active(shard)?;

@@ -8,7 +8,7 @@ use std::{
 
 use duractor_journal::{
     AppendBatch, EntityId, Member, NewEvent, ReplayRange, Seq, ShardId, ShardMap, Term, Timestamp,
-    erasure::{Erasure, register_of},
+    erasure::{Erasure, TENANT_ERASED, register_of},
     shard_map::PerShard,
 };
 use futures_util::StreamExt;
@@ -21,7 +21,11 @@ use super::{
     state::ErasureState,
     wire::Purged,
 };
-use crate::{cluster::Cluster, entity::error::AskError, runtime::node_context::NodeContext};
+use crate::{
+    cluster::Cluster,
+    entity::error::AskError,
+    runtime::{erased_tenants, node_context::NodeContext},
+};
 
 /// The time limit for committing to a register.
 pub(super) const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -158,6 +162,20 @@ impl Erasures {
         let appended = appended.map_err(|_| AskError::Timeout { entity })?;
         appended.map_err(|error| self.shared.journal_error(error))?;
         self.changed.notify_one();
+        Ok(())
+    }
+
+    /// Commits a tenant's tombstone in a shard that this node owns, unless it is recorded there.
+    pub(super) async fn add_tombstone(
+        &self,
+        shard: ShardId,
+        digest: [u8; 32],
+    ) -> Result<(), AskError> {
+        let shared = &self.shared;
+        if !erased_tenants::contains(shared, shard, digest).await.map_err(AskError::journal)? {
+            self.append(shard, vec![NewEvent::new(TENANT_ERASED, 1, digest.to_vec())]).await?;
+            shared.shard(shard).ok_or(AskError::ShuttingDown)?.erased_tenants.add(digest).await;
+        }
         Ok(())
     }
 

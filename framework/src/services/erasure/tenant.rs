@@ -1,6 +1,6 @@
-//! The caller's side of erasing a tenant: passes over all shards, until one finds no entity.
+//! The caller's side of erasing a tenant: one pass over all shards.
 //!
-//! One pass is not enough, because a delivery can create an entity that the scan has passed.
+//! Each shard first commits the tenant's tombstone, so no entity appears behind its scan.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,8 +15,6 @@ use super::{
 };
 use crate::{entity::error::AskError, runtime::node_context::NodeContext};
 
-/// The passes after which a tenant that still has entities counts as in use.
-const MAX_PASSES: usize = 8;
 /// The time limit for one step in a shard.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -31,26 +29,29 @@ pub(crate) async fn erase(
         let reason = "the default tenant cannot be erased as a whole".to_owned();
         return Err(EraseError::Unsupported { reason });
     }
-    let mut all = TenantErasure { erased: 0, is_finished: false, committed: Timestamp(0) };
-    for _ in 0..MAX_PASSES {
+    // An earlier release's owner would not enforce the tombstone.
+    shared.check_level(10)?;
+    let mut all = TenantErasure { erased: 0, is_finished: true, committed: Timestamp(0) };
+    loop {
         let count = shared.map.count();
         let sweeps = (0..count).map(|shard| sweep(shared, ShardId(shard), tenant, until));
         let sweeps = join_all(sweeps).await;
-        // After a split, the next pass covers both halves.
-        let was_split = shared.map.count() > count;
-        let mut found = 0;
-        for swept in sweeps.into_iter().filter(|swept| swept.is_ok() || !was_split) {
+        if shared.map.count() > count {
+            // After a split, another pass covers both halves.
+            all.erased += sweeps.iter().flatten().map(|swept| swept.erased).sum::<u64>();
+            continue;
+        }
+        for swept in sweeps {
             let swept = swept?;
-            found += swept.found;
+            if swept.erased < swept.found {
+                return Err(EraseError::TenantInUse { tenant: tenant.clone() });
+            }
             all.erased += swept.erased;
+            all.is_finished &= swept.next.is_none();
             all.committed = all.committed.max(swept.at);
         }
-        all.is_finished = found == 0 && !was_split;
-        if all.is_finished || (all.erased > 0 && is_past(until)) {
-            return Ok(all);
-        }
+        return Ok(all);
     }
-    Err(EraseError::TenantInUse { tenant: tenant.clone() })
 }
 
 fn is_past(until: Option<Instant>) -> bool {

@@ -37,7 +37,7 @@ use tokio::sync::Mutex;
 pub(crate) use self::{
     batch::import_batch,
     exporter::{export, export_records},
-    write::install,
+    write::{await_import, install},
 };
 pub use self::{
     exporter::Selection,

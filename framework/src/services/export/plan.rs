@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     entity::{error::AskError, state_machine::image},
-    runtime::node_context::NodeContext,
+    runtime::{erased_tenants, node_context::NodeContext},
     services::schemas::StoredSchemas,
 };
 
@@ -60,7 +60,9 @@ impl Planner<'_> {
         let journal = &*self.shared.journal;
         let mut plan = Plan::default();
         let head = journal.head(&entity).await.map_err(AskError::journal)?;
-        if head == Head::ERASED {
+        if head == Head::ERASED
+            || erased_tenants::has_entity(self.shared, &entity).await.map_err(AskError::journal)?
+        {
             plan.report.erased = entries.len() as u64;
             return Ok(plan);
         }

@@ -148,6 +148,13 @@ fn with_import(snapshot: &Bytes, import: u64) -> Result<Bytes, BoxError> {
     Ok([start, &postcard::to_allocvec(&system.pack()?)?, state].concat().into())
 }
 
+/// Waits for the import that is writing to a shard, if there is one.
+pub(crate) async fn await_import(shared: &NodeContext, shard: ShardId) {
+    if let Some(importing) = shared.state::<Transfers>().importing.get(shard) {
+        drop(importing.lock().await);
+    }
+}
+
 /// Suspends a stream's entity, unless it has all of the stream's sequence numbers.
 async fn suspend(
     shared: &NodeContext,

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use duractor_journal::{
     EntityId, EventRecord, Seq, ShardId, ShardMap, Term,
-    erasure::{Erasure, REGISTER},
+    erasure::{Erasure, REGISTER, erased_tenant},
 };
 use duractor_snapshot::Snapshot;
 use futures_util::{FutureExt, future::try_join};
@@ -136,6 +136,11 @@ impl SiteRuntime {
                 copied.entity = notices.remove(&copied.erasure);
                 let shard = map.of_hash(copied.erasure.hash64());
                 shards.entry(shard).or_default().system.erasures.push(copied);
+            } else if erased_tenant(&record).is_some() {
+                for shard in map.shards() {
+                    let erasures = &mut shards.entry(shard).or_default().system.erasures;
+                    erasures.extend(CopiedErasure::of_tenant(&record, shard));
+                }
             } else if !is_reserved(record.entity.kind()) && !is_reserved(&record.event.name) {
                 return Err(format!(
                     "the kind {:?} is multi-site here, but the source has events that were written \
@@ -175,7 +180,7 @@ impl SiteRuntime {
             let entities = events.iter().map(|it| &it.entity);
             let entities = entities.chain(deletions.iter().map(|it| &it.entity));
             let entities = entities.chain(system.wakeups.iter().map(|it| &it.0));
-            let erased = system.erasures.iter().map(|it| it.erasure.hash64());
+            let erased = system.erasures.iter().filter_map(CopiedErasure::hash64);
             if entities.map(EntityId::hash64).chain(erased).any(|it| map.of_hash(it) != shard) {
                 return Err(AskError::unavailable(shard, "it was split"));
             }

@@ -84,13 +84,52 @@ async fn erasure_removes_one_tenant() {
     assert!(matches!(default.erase_all().await, Err(EraseError::Unsupported { .. })));
     let first = acme.erase_all_for(Duration::ZERO).await.unwrap();
     let rest = acme.erase_all().await.unwrap();
-    assert_eq!(
-        (first.is_finished, rest.is_finished, first.erased + rest.erased),
-        (false, true, 20)
-    );
+    assert_eq!((first.is_finished, first.erased), (true, 20));
+    assert_eq!((rest.is_finished, rest.erased), (true, 0));
     assert_err!(acme.entity::<Notebook>("7").unwrap().ask(Read).await, AskError::Erased { .. });
     assert_eq!(export(&node, Selection::default()).await.len(), 40);
     assert_eq!((read(&other, "7").await.len(), read(&default, "7").await.len()), (1, 1));
     sleep(secs(60)).await;
     assert!(node.is_purged(rest.committed).await.unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+async fn erased_tenant_accepts_no_new_entities() {
+    let world = World::new();
+    for has_restarted in [false, true] {
+        let node = world.builder().register(Notebook).start().await.unwrap();
+        let [acme, other, _] = tenants(&node);
+        if !has_restarted {
+            write(&acme, "stored", "t").await;
+            read(&acme, "only-loaded").await;
+            assert_eq!(acme.erase_all().await.unwrap().erased, 1);
+        }
+        for key in ["stored", "only-loaded", "new"] {
+            let written = acme.entity::<Notebook>(key).unwrap().ask(note("t")).await;
+            assert_err!(written, AskError::Erased { .. });
+        }
+        let line = json!({ "kind": "notebook", "key": "z", "name": "Noted", "payload": "t" });
+        let report = acme.import(import(&[line])).await.unwrap();
+        assert_eq!((report.events, report.erased), (0, 1));
+        assert_eq!(acme.keys::<Notebook>(None, 9).await.unwrap(), [""; 0]);
+        assert_eq!(write(&other, &has_restarted.to_string(), "t").await, 1);
+        node.kill().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn tenant_is_erased_while_its_entities_are_being_created() {
+    let node = start().await;
+    let [acme, ..] = tenants(&node);
+    let create = async {
+        for key in 0..300 {
+            let _ = acme.entity::<Notebook>(&key.to_string()).unwrap().tell(note("t"));
+            tokio::task::yield_now().await;
+        }
+    };
+    write(&acme, "first", "t").await;
+    let ((), erased) = tokio::join!(create, acme.erase_all());
+    assert!(erased.unwrap().is_finished);
+    settle().await;
+    assert_eq!(acme.keys::<Notebook>(None, 9).await.unwrap(), [""; 0]);
 }

@@ -19,7 +19,7 @@ impl Storable for Text {
 #[tokio::test(start_paused = true)]
 async fn a_standby_serves_stale_reads_of_each_tenants_store() {
     let (net, disks) = setup();
-    let (a, _) = net.start(disks.builder("a").store::<Text>(), "a", "").await;
+    let (a, site_a) = net.start(disks.builder("a").store::<Text>(), "a", "").await;
     let (b, site) = net.start(disks.builder("b").shards(5).store::<Text>(), "b", "a").await;
     let acme = |node: &Node| node.tenant(Tenant::new("acme").unwrap());
     let large = "x".repeat(300_000);
@@ -46,5 +46,12 @@ async fn a_standby_serves_stale_reads_of_each_tenants_store() {
     eventually(async || at_a.stale().get("k").await.unwrap().is_none()).await;
     let default = a.store::<Text>().unwrap().stale().get("k").await.unwrap();
     assert_eq!(default.unwrap().value.0, "default");
+
+    // The tenant stays erased in each of the standby's shards.
+    site_a.switchover().await.unwrap();
+    for key in 0..20 {
+        let saved = at_a.save(&key.to_string(), Text(String::new())).await;
+        assert!(matches!(saved, Err(StoreError::Ask(AskError::Erased { .. }))), "{saved:?}");
+    }
     stop([a, b]).await;
 }

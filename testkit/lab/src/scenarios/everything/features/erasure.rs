@@ -49,6 +49,17 @@ impl Erasure {
             let tenant = entities::tenant_of(DIARIES);
             let erase = async |node: &Node| node.tenant(tenant.clone()).erase_all().await;
             swarm.retry("a tenant's erasure", erase).await?;
+            let create = async |node: &Node| {
+                let new = node.tenant(tenant.clone()).entity::<entities::Kept>("new")?;
+                match new.ask(entities::Read).timeout(entities::ASK_TIMEOUT).await {
+                    Err(AskError::Erased { .. }) => Ok(false),
+                    read => read.map(|_| true),
+                }
+            };
+            // A promotion may lose the request.
+            if swarm.retry("a new key", create).await? && !swarm.has(Name::Sites) {
+                return violated("S: an erased tenant accepts a new key");
+            }
             run.recorder.count("tenants_erased");
             return Ok(());
         }
@@ -65,6 +76,8 @@ impl Erasure {
             let id = entities::id_of(*diary);
             match swarm.primary().ask(async |it| it.erasure_status(&id).await).await {
                 Ok(Some(status)) if status.completed.is_some() => {}
+                // It did not exist when its tenant was erased.
+                Ok(None) if *diary >= DIARIES && swarm.contents().is_erased(*diary) => continue,
                 other => return Ok(Some(format!("diary {diary}: {other:?}"))),
             }
             if let Some(copy) = self.find_copy(swarm, *diary) {
