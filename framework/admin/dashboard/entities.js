@@ -23,12 +23,12 @@ const eraseButton = ({ tenant, kind, key }) => action("Erase", `Erase ${entityNa
   }, "admin");
 
 /** Shows erasures with their stage and what they wait for. */
-const erasureTable = (erasures, ifEmpty) => table(["Erasure", "Stage", "Requested", "Completed", "Waiting for"],
+const erasureTable = (erasures, ifEmpty) => table(["Erasure", "Stage", "Requested", "Purged", "Waiting for"],
   erasures.map((it) => [
     h("code", { title: it.id }, it.id.slice(0, 12)),
     it.overdue ? pill("bad", "overdue") : pill(it.stage === "complete" ? "good" : "warn", it.stage),
     time(it.requested_ms),
-    it.completed_ms != null && time(it.completed_ms),
+    it.purged_ms != null && time(it.purged_ms),
     it.waiting_for ?? it.pending_nodes.map(({ node, message }) => h("div", null, `Node ${node}: ${message}`)),
   ]), ifEmpty);
 

@@ -70,8 +70,11 @@ impl Node {
         caller::status(&self.shared, entity).await
     }
 
-    /// Waits until an entity's erasure is complete on every member, or returns `None` if it was not
+    /// Waits until an entity's data is gone from every member, or returns `None` if it was not
     /// erased. There is no time limit: a member that is down must return or be removed.
+    ///
+    /// It does not wait for earlier backups to expire. Until they have, the stage is
+    /// [`Expiring`](crate::erasure::ErasureStage::Expiring).
     ///
     /// # Errors
     ///
@@ -79,7 +82,7 @@ impl Node {
     pub async fn wait_erased(&self, entity: &EntityId) -> Result<Option<ErasureStatus>, AskError> {
         loop {
             match self.erasure_status(entity).await {
-                Ok(Some(ErasureStatus { completed: None, .. })) => {}
+                Ok(Some(ErasureStatus { purged: None, .. })) => {}
                 Err(error) if error.is_transient() => self.shared.check_open()?,
                 done => return done,
             }
@@ -87,7 +90,8 @@ impl Node {
         }
     }
 
-    /// Returns whether every erasure that was committed by a time is complete on every member.
+    /// Returns whether every erasure that was committed by a time is purged from every member.
+    /// Earlier backups may still have the data.
     ///
     /// # Errors
     ///
@@ -96,7 +100,7 @@ impl Node {
         tenant::is_purged(&self.shared, committed).await
     }
 
-    /// Lists the oldest `limit` incomplete erasures of the whole cluster.
+    /// Lists the oldest `limit` erasures of the whole cluster that are not yet purged.
     pub async fn pending_erasures(&self, limit: usize) -> Listed<ErasureStatus> {
         caller::pending(&self.shared, limit).await
     }

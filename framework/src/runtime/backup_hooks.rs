@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use duractor_journal::{EntityId, ShardId, erasure::Erasure};
+use duractor_journal::{EntityId, ShardId, Timestamp, erasure::Erasure};
 use futures_util::future::BoxFuture;
 
 /// The calls from a node to its archiver.
@@ -27,6 +27,9 @@ pub trait BackupHooks: Send + Sync + 'static {
         drop(erasures);
         Box::pin(async { Ok(()) })
     }
+
+    /// Returns whether the location has no object that was read from the log before a time.
+    fn has_expired(self: Arc<Self>, before: Timestamp) -> BoxFuture<'static, Result<bool, String>>;
 }
 
 /// The values of the backup metrics.

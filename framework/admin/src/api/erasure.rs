@@ -27,15 +27,15 @@ pub struct ErasureInfo {
     pub stage: ErasureStage,
     /// When it was committed.
     pub requested_ms: u64,
-    /// When it must be complete.
+    /// When it must be purged.
     pub deadline_ms: u64,
-    /// Whether it is incomplete after its deadline.
+    /// Whether it is not purged after its deadline.
     pub overdue: bool,
-    /// When every node had confirmed that the data is gone.
-    pub completed_ms: Option<u64>,
+    /// When every node had confirmed that the data is gone. Earlier backups may still have it.
+    pub purged_ms: Option<u64>,
     /// The nodes that have not confirmed it, each with the reason.
     pub pending_nodes: Vec<Problem>,
-    /// What holds the erasure up before the nodes can purge.
+    /// What holds the erasure up, other than those nodes.
     pub waiting_for: Option<String>,
 }
 
@@ -48,11 +48,13 @@ pub enum ErasureStage {
     Preparing,
     /// The nodes are removing the data from their files.
     Purging,
-    /// The data is gone from every member's files.
+    /// The data is gone from every member's files, but earlier backups have it until they expire.
+    Expiring,
+    /// The data is gone from every member's files, and from the cluster's backups.
     Complete,
 }
 
-/// The incomplete erasures.
+/// The erasures that are not yet purged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 pub struct Erasures {

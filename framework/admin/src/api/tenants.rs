@@ -43,6 +43,7 @@ pub struct TenantErased {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 pub struct TenantPurge {
-    /// Whether every erasure that was committed by the given time is complete on every node.
+    /// Whether every erasure that was committed by the given time is purged from every node.
+    /// Earlier backups may still have the data.
     pub purged: bool,
 }

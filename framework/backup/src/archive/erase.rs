@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use duractor::{erasure::Erasure, site::SiteRole};
-use duractor_journal::{EntityId, ShardMap};
+use duractor_journal::{EntityId, ShardMap, Timestamp};
 
 use super::{claim::is_silent, context::Context, sweep};
 use crate::{
@@ -99,6 +99,15 @@ pub(super) async fn follow(context: &Context, erasures: &[Erasure]) -> Result<()
         }
         applied => applied,
     }
+}
+
+/// Returns whether every object in the location was read from the log at `before` or later.
+pub(super) async fn has_expired(location: &Location, before: Timestamp) -> Result<bool> {
+    let Some(newest) = location.latest().await?.manifest else { return Ok(true) };
+    let Some(oldest) = newest.fulls.first() else { return Ok(false) };
+    // The sweep removes this manifest after the data that precedes it.
+    Ok(newest.fulls.iter().all(|full| full.cut >= Some(before))
+        && location.size(&names::manifest(oldest.after)).await?.is_none())
 }
 
 async fn apply(

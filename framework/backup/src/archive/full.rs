@@ -77,8 +77,9 @@ impl Session {
         // The manifest that completes the backup sets these two.
         let name = String::new();
         let first = Mark { manifest: 0, time: Timestamp(0) };
+        let cut = Some(after.time());
         let full =
-            Full { name, dir, chain: after.chain, after: after.number, first, bytes, events };
+            Full { name, dir, chain: after.chain, after: after.number, cut, first, bytes, events };
         self.change(|work| work.copied = Some((full, Instant::now())));
     }
 }

@@ -304,4 +304,10 @@ impl BackupHooks for Backup {
             async move { erase::follow(&self.0, &erasures).await.map_err(|it| it.to_string()) },
         )
     }
+
+    fn has_expired(self: Arc<Self>, before: Timestamp) -> BoxFuture<'static, Result<bool, String>> {
+        Box::pin(async move {
+            erase::has_expired(&self.0.location, before).await.map_err(|it| it.to_string())
+        })
+    }
 }

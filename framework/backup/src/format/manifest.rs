@@ -54,6 +54,9 @@ pub(crate) struct Full {
     pub(crate) chain: u64,
     /// The manifest up to which it has the events. A restore continues with the next one.
     pub(crate) after: u64,
+    /// The time of that manifest's last point. Earlier releases wrote none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) cut: Option<Timestamp>,
     /// The manifest whose first point is the earliest that this backup can restore, and its time.
     pub(crate) first: Mark,
     pub(crate) bytes: u64,
@@ -302,7 +305,16 @@ mod tests {
         let full = |n: u64| {
             let name = n.to_string();
             let dir = name.clone();
-            Full { name, dir, chain: 1, after: n - 2, first: mark(n), bytes: 0, events: 0 }
+            Full {
+                name,
+                dir,
+                chain: 1,
+                after: n - 2,
+                cut: None,
+                first: mark(n),
+                bytes: 0,
+                events: 0,
+            }
         };
         let range = |a, b| Range { chain: 1, lineage: 0, first: mark(a), last: mark(b) };
         Manifest {

@@ -4,6 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 
 use duractor::{
     encryption::{Keyring, MasterKey},
+    erasure::ErasureStage,
     site::internal::SiteStream,
     storage::ShardId,
 };
@@ -87,6 +88,32 @@ async fn no_restore_brings_back_an_erased_entity() {
         assert_erased::<KEPT>(&node, "plain").await;
         node.shutdown().await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn erasure_is_complete_only_once_no_backup_has_the_data() {
+    let mut site = Site::paused();
+    (site.settings.keep_ms, site.settings.keep_count) = (0, 2);
+    let node = site.node("source").await;
+    let backup = site.back_up(&node);
+    note::<KEPT>(&node, MARKER, MARKER).await;
+    backup.create().await.unwrap();
+    let id = EntityId::new("kept", MARKER).unwrap();
+    node.erase(&id).await.unwrap();
+    node.wait_erased(&id).await.unwrap();
+    let status = async || node.erasure_status(&id).await.unwrap().unwrap();
+    for _ in 0..2 {
+        assert!(has_marker(&site));
+        assert_eq!(status().await.stage, ErasureStage::Expiring);
+        assert_eq!(node.erase(&id).await.unwrap().stage, ErasureStage::Expiring);
+        backup.flush().await.unwrap();
+        backup.create().await.unwrap();
+    }
+    eventually(async || status().await.stage == ErasureStage::Complete).await;
+    assert!(!has_marker(&site));
+
+    site.link.lock().unwrap().is_down = true;
+    assert_eq!(status().await.stage, ErasureStage::Expiring, "the location cannot be checked");
 }
 
 #[tokio::test]
@@ -181,7 +208,7 @@ async fn erasure_waits_for_an_archiver_that_is_missing() {
     let status = async || node.erasure_status(&id).await.unwrap().unwrap();
     eventually(async || format!("{:?}", status().await).contains("no archiver runs")).await;
     let _backup = site.back_up(&node);
-    eventually(async || status().await.completed.is_some()).await;
+    eventually(async || status().await.purged.is_some()).await;
     node.shutdown().await;
 }
 
@@ -209,6 +236,6 @@ async fn erasure_completes_in_a_restored_site_that_becomes_a_standby_again() {
     node.journal().append(frame).await.unwrap();
     let id = EntityId::new("kept", "a").unwrap();
     node.erase(&id).await.unwrap();
-    eventually(async || node.erasure_status(&id).await.unwrap().unwrap().completed.is_some()).await;
+    eventually(async || node.erasure_status(&id).await.unwrap().unwrap().purged.is_some()).await;
     node.shutdown().await;
 }

@@ -534,7 +534,7 @@ mod slow {
         assert!(error.contains(&log) && status(&node).problems.concat().contains(&log), "{error}");
         let id = EntityId::new("kept", "7").unwrap();
         let is_complete =
-            async || node.erasure_status(&id).await.unwrap().unwrap().completed.is_some();
+            async || node.erasure_status(&id).await.unwrap().unwrap().purged.is_some();
         let unowned = clean(&site, &node, true).await;
         assert_eq!(unowned.logs, [(log.clone(), site.count(&format!("{log}/files")))].into());
         tokio::time::sleep(Duration::from_secs(120)).await;

@@ -6,7 +6,7 @@ use std::{
 };
 
 use clap::Args;
-use duractor_admin::api::{EraseRequest, ErasureInfo, Erasures};
+use duractor_admin::api::{EraseRequest, ErasureInfo, ErasureStage, Erasures};
 use tokio::time::{Instant, sleep};
 
 use super::{Confirmed, Remote, drain::Bar, paging::note_skipped};
@@ -68,7 +68,7 @@ impl Remote<'_> {
         .await
     }
 
-    /// Prints an erasure's status, after waiting for its completion if that is wanted.
+    /// Prints an erasure's status, after waiting for its purge if that is wanted.
     async fn follow_erasure(
         &self,
         route: Route,
@@ -76,14 +76,14 @@ impl Remote<'_> {
         wait: UntilGone,
     ) -> Result {
         let Some(limit) = wait.wait else {
-            if last.print(self.out, show).completed_ms.is_none() && !self.out.json {
+            if !is_purged(&last.print(self.out, show)) && !self.out.json {
                 self.out.note("The nodes remove the data in the background; `duractor entity erasure KIND KEY --wait` waits for that.");
             }
             return Ok(());
         };
         let began = Instant::now();
         let mut bar = Bar::new(self.out);
-        while last.value.completed_ms.is_none() && began.elapsed() < limit {
+        while !is_purged(&last.value) && began.elapsed() < limit {
             bar.remaining(last.value.pending_nodes.len());
             bar.say(format!("{}: {}", stage(&last.value), waiting(&last.value)));
             sleep(POLL_INTERVAL).await;
@@ -91,13 +91,17 @@ impl Remote<'_> {
             last = bar.polled(reply, "the entity is erased")?.unwrap_or(last);
         }
         drop(bar);
-        match last.print(self.out, show).completed_ms {
-            Some(_) => Ok(()),
-            None => Err(Exit::OutcomeUnknown
+        match is_purged(&last.print(self.out, show)) {
+            true => Ok(()),
+            false => Err(Exit::OutcomeUnknown
                 .because("the erasure did not complete in time (--wait), and continues")
                 .hint("repeat the command to keep waiting")),
         }
     }
+}
+
+fn is_purged(erasure: &ErasureInfo) -> bool {
+    matches!(erasure.stage, ErasureStage::Expiring | ErasureStage::Complete)
 }
 
 fn stage(erasure: &ErasureInfo) -> String {
@@ -115,7 +119,7 @@ fn show(out: &Output, erasure: &ErasureInfo) {
         ("Stage", stage(erasure)),
         ("Requested", time(erasure.requested_ms)),
         ("Deadline", time(erasure.deadline_ms)),
-        ("Completed", optional(erasure.completed_ms.map(time))),
+        ("Purged", optional(erasure.purged_ms.map(time))),
         ("Waiting for", waiting(erasure)),
     ]);
 }

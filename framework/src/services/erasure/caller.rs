@@ -6,6 +6,7 @@ use duractor_journal::{EntityId, ShardId, erasure::Erasure};
 use futures_util::future::{BoxFuture, join_all};
 
 use super::{
+    elsewhere::with_backups,
     model::{EraseError, ErasureStatus},
     wire::{AskErasure, Request, Response},
 };
@@ -81,7 +82,7 @@ pub(crate) fn erase<'a>(
         match ask_about(shared, &entity, |shard| ask(shared, shard, request.clone(), ERASE_TIMEOUT))
             .await?
         {
-            Response::Status(status) => Ok(status),
+            Response::Status(status) => Ok(with_backups(shared, status).await),
             Response::NotFound => Err(EraseError::NotFound { entity }),
             Response::Deliveries(count) => Err(EraseError::PendingDeliveries { entity, count }),
             Response::Locked => Err(EraseError::Locked { entity }),
@@ -114,7 +115,7 @@ pub(crate) async fn status(
     let Erasure { shard, digest } = Erasure::of(entity, &shared.map);
     match ask_about(shared, entity, |shard| read(shared, shard, Request::Status { digest })).await?
     {
-        Response::Status(status) => Ok(Some(status)),
+        Response::Status(status) => Ok(Some(with_backups(shared, status).await)),
         Response::NotFound | Response::Unsupported(_) => Ok(None),
         other => Err(unexpected(shard, other)),
     }

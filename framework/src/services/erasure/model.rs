@@ -15,12 +15,14 @@ pub struct ErasureStatus {
     pub stage: ErasureStage,
     /// When it was committed.
     pub requested: Timestamp,
-    /// When it must be complete, according to `erasure.deadline_ms`.
+    /// When it must be purged, according to `erasure.deadline_ms`.
     pub deadline: Timestamp,
-    /// Whether it is incomplete after its deadline.
+    /// Whether it is not purged after its deadline.
     pub overdue: bool,
-    /// When every node, the backups and the other sites had confirmed it.
-    pub completed: Option<Timestamp>,
+    /// When every node, the backups and the other sites had confirmed it. Earlier backups may
+    /// [still have the data](ErasureStage::Expiring).
+    #[serde(rename = "completed")]
+    pub purged: Option<Timestamp>,
     /// The nodes that have not confirmed their purge.
     pub pending_nodes: Vec<PendingNode>,
     /// What holds the erasure up before the nodes can purge, or after they have: the backups or
@@ -40,8 +42,11 @@ pub enum ErasureStage {
     Preparing,
     /// The nodes, the backups and the other sites are removing the data.
     Purging,
-    /// The data is gone from every member's files, and the backups and the sites in `site.peers`
-    /// have confirmed the erasure.
+    /// The data is gone from every member's files, the sites in `site.peers` have confirmed the
+    /// erasure, and no restore brings the entity back. Earlier backups have its data until
+    /// retention removes them. The deadline does not apply to this stage.
+    Expiring,
+    /// The data is gone from the cluster's backup location too.
     Complete,
 }
 

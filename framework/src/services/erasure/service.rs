@@ -239,7 +239,7 @@ impl Erasures {
             requested,
             deadline,
             overdue: completed.is_none() && self.shared.env.clock.now() > deadline,
-            completed,
+            purged: completed,
             pending_nodes,
             waiting_for,
             missed_projections: [],

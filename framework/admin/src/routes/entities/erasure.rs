@@ -60,7 +60,7 @@ struct Params {
     limit: Option<usize>,
 }
 
-/// Lists the erasures that are not yet complete, oldest first.
+/// Lists the erasures that are not yet purged, oldest first.
 #[utoipa::path(get, path = "/api/v1/erasures", tag = "entities", params(Params),
     responses((status = OK, description = "The oldest erasures", body = Erasures)))]
 async fn pending_erasures(
@@ -83,13 +83,14 @@ fn info(status: ErasureStatus) -> ErasureInfo {
         shard: status.erasure.shard.0,
         stage: match status.stage {
             erasure::ErasureStage::Complete => ErasureStage::Complete,
+            erasure::ErasureStage::Expiring => ErasureStage::Expiring,
             erasure::ErasureStage::Purging => ErasureStage::Purging,
             _ => ErasureStage::Preparing,
         },
         requested_ms: status.requested.0,
         deadline_ms: status.deadline.0,
         overdue: status.overdue,
-        completed_ms: status.completed.map(|at| at.0),
+        purged_ms: status.purged.map(|at| at.0),
         pending_nodes: nodes.map(|it| Problem { node: it.node.0, message: it.reason }).collect(),
         waiting_for: status.waiting_for,
     }

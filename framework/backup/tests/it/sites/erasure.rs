@@ -6,7 +6,6 @@ use duractor::{
     NodeBuilder, RequestId,
     config::{ErasureSection, SiteSection},
     encryption::{Keyring, MasterKey},
-    erasure::ErasureStage,
     link::dev::free_addresses,
     projection::{Batch, ProjectionPhase, ProjectionSpec, Sink, SinkError, Worker},
     query::{Action, EventQuery},
@@ -41,16 +40,15 @@ fn one_of_two(name: &str, follow: &str) -> SiteSection {
 async fn waits_for(node: &Node, entity: &EntityId, text: &str) {
     let waits = async || {
         let status = node.erasure_status(entity).await.unwrap().unwrap();
-        assert_ne!(status.stage, ErasureStage::Complete);
+        assert_eq!(status.purged, None);
         status.waiting_for.is_some_and(|it| it.contains(text))
     };
     eventually(waits).await;
 }
 
 async fn completes(node: &Node, entity: &EntityId) {
-    let is_complete = async || {
-        node.erasure_status(entity).await.unwrap().is_some_and(|it| it.completed.is_some())
-    };
+    let is_complete =
+        async || node.erasure_status(entity).await.unwrap().is_some_and(|it| it.purged.is_some());
     eventually(is_complete).await;
 }
 

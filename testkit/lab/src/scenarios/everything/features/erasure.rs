@@ -1,9 +1,11 @@
 //! Erasure of a diary or a tenant under load.
 //!
-//! From the moment at which its status says that it is complete, no disk, database or read model of
-//! any site has the entity, no backup restores it, and none has its key.
+//! From the moment at which its status says that it is purged, no disk, database or read model of
+//! any site has the entity, no backup restores it, and none has its key. Once it is complete, the
+//! primary's backups do not have the entity at all.
 
 use bytes::Bytes;
+use duractor::erasure::ErasureStage;
 use duractor_backup::BackupError;
 
 use super::{
@@ -74,13 +76,13 @@ impl Erasure {
         };
         for (index, diary) in open.iter().enumerate() {
             let id = entities::id_of(*diary);
-            match swarm.primary().ask(async |it| it.erasure_status(&id).await).await {
-                Ok(Some(status)) if status.completed.is_some() => {}
+            let stage = match swarm.primary().ask(async |it| it.erasure_status(&id).await).await {
+                Ok(Some(status)) if status.purged.is_some() => status.stage,
                 // It did not exist when its tenant was erased.
                 Ok(None) if *diary >= DIARIES && swarm.contents().is_erased(*diary) => continue,
                 other => return Ok(Some(format!("diary {diary}: {other:?}"))),
-            }
-            if let Some(copy) = self.find_copy(swarm, *diary) {
+            };
+            if let Some(copy) = self.find_copy(swarm, *diary, stage) {
                 return violated(format!(
                     "S: the erasure of diary {diary} is complete, but {copy}"
                 ));
@@ -99,11 +101,14 @@ impl Erasure {
         Ok(None)
     }
 
-    fn find_copy(&self, swarm: &Swarm, diary: usize) -> Option<String> {
+    fn find_copy(&self, swarm: &Swarm, diary: usize, stage: ErasureStage) -> Option<String> {
         let old_keys = self.old_keys.lock().remove(&diary).unwrap_or_default();
         for world in swarm.worlds() {
-            // Without a key of its own, it stays in objects from which no restore takes it.
-            let (in_bucket, keys) = (swarm.run.plan.entity_keys, swarm.run.tool_keyring());
+            // Without a key of its own, it stays in objects until they expire.
+            let has_expired =
+                stage == ErasureStage::Complete && world.number == swarm.primary().number;
+            let in_bucket = swarm.run.plan.entity_keys || has_expired;
+            let keys = swarm.run.tool_keyring();
             let place = world.find(&entities::secret_of(diary), in_bucket, keys.as_ref());
             if let Some(place) = place {
                 return Some(format!("it is in {place}"));
