@@ -56,7 +56,7 @@ use crate::{
         },
         inspect::Inspector,
         leader::{Leader, LeaderService},
-        query::keys::Search,
+        query::keys::{Deleted, Search},
         schedule::{ResetSchedule, Schedules},
         schemas::StoredSchemas,
         transaction::Transaction,
@@ -128,7 +128,8 @@ impl Node {
     ///
     /// An entity exists once anything has been stored for it, whether an event, a delivery or a
     /// reminder, and until it is [deleted](crate::Effect::delete). An entity that has only replied
-    /// to commands does not exist. One created during the listing may be missed.
+    /// to commands does not exist. One created during the listing may be missed. To find entities
+    /// to erase, use [`stored_keys`](Self::stored_keys).
     ///
     /// Any node can serve the listing. It scans the entities of all kinds, so listing a small kind
     /// among millions of entities takes as long as listing all of them.
@@ -160,18 +161,35 @@ impl Node {
         after: Option<&str>,
         max: usize,
     ) -> Result<Vec<String>, AskError> {
-        self.keys_in(&self.own_tenant(), E::KIND, after, max).await
+        self.keys_in(&self.own_tenant(), E::KIND, (after, max), Deleted::Omitted).await
+    }
+
+    /// Like [`keys`](Self::keys), but also lists deleted entities, whose events may remain. Use it
+    /// to find all entities that you must [erase](Self::erase). The kind need not be registered.
+    ///
+    /// # Errors
+    ///
+    /// The same as for `keys`.
+    pub async fn stored_keys(
+        &self,
+        kind: &str,
+        after: Option<&str>,
+        max: usize,
+    ) -> Result<Vec<String>, AskError> {
+        self.keys_in(&self.own_tenant(), kind, (after, max), Deleted::Listed).await
     }
 
     async fn keys_in(
         &self,
         tenant: &Tenant,
         kind: &str,
-        after: Option<&str>,
-        max: usize,
+        (after, max): (Option<&str>, usize),
+        deleted: Deleted,
     ) -> Result<Vec<String>, AskError> {
         self.shared.admit_tenant(tenant, 1)?;
-        Search::begin(tenant, kind, after, max, &self.shared.map)?.run_on(&self.shared).await
+        Search::begin(tenant, kind, after, max, &self.shared.map)?
+            .run_on(&self.shared, deleted)
+            .await
     }
 
     /// Returns the shapes that the cluster has recorded, according to this node's replica. They

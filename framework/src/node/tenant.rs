@@ -28,7 +28,7 @@ use crate::{
         },
         erasure::{self, EraseError, TenantErasure},
         export::{Import, ImportError, ImportReport, Selection},
-        query::{events::Events, selection::EventQuery},
+        query::{events::Events, keys::Deleted, selection::EventQuery},
         store::{Storable, Store},
         transaction::Transaction,
     },
@@ -127,7 +127,21 @@ impl TenantNode {
         after: Option<&str>,
         max: usize,
     ) -> Result<Vec<String>, AskError> {
-        self.node.keys_in(&self.tenant, E::KIND, after, max).await
+        self.node.keys_in(&self.tenant, E::KIND, (after, max), Deleted::Omitted).await
+    }
+
+    /// Returns one page of the tenant's keys with the deleted ones, like [`Node::stored_keys`].
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`Node::keys`].
+    pub async fn stored_keys(
+        &self,
+        kind: &str,
+        after: Option<&str>,
+        max: usize,
+    ) -> Result<Vec<String>, AskError> {
+        self.node.keys_in(&self.tenant, kind, (after, max), Deleted::Listed).await
     }
 
     /// Streams the tenant's events that a query selects, like [`Node::events_of`]. This replaces

@@ -36,6 +36,15 @@ pub(crate) struct Keys {
     max: u64,
 }
 
+/// Like [`Keys`], but also lists deleted entities.
+#[derive(Command)]
+#[command(reply = Found, name = "duractor.stored-keys")]
+pub(crate) struct StoredKeys {
+    kind: String,
+    after: Option<EntityId>,
+    max: u64,
+}
+
 /// One page of results. Exchanged between releases, so its fields must not change.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Found {
@@ -43,6 +52,13 @@ pub(crate) struct Found {
     /// The last entity scanned, after which the next request continues. `None` at the end of the
     /// shard.
     next: Option<EntityId>,
+}
+
+/// What a search does with deleted entities.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Deleted {
+    Omitted,
+    Listed,
 }
 
 /// A caller's progress through the shards.
@@ -105,10 +121,19 @@ impl Search {
     }
 
     /// Runs the search from a node.
-    pub(crate) async fn run_on(self, shared: &Arc<NodeContext>) -> Result<Vec<String>, AskError> {
+    pub(crate) async fn run_on(
+        self,
+        shared: &Arc<NodeContext>,
+        deleted: Deleted,
+    ) -> Result<Vec<String>, AskError> {
         let ask = |address: EntityId, request: Keys| -> BoxFuture<'_, _> {
             Box::pin(async move {
-                dispatch::ask(shared, &address, &request, (true, deadline(REQUEST_TIMEOUT))).await
+                let tries = (true, deadline(REQUEST_TIMEOUT));
+                if deleted == Deleted::Omitted {
+                    return dispatch::ask(shared, &address, &request, tries).await;
+                }
+                let Keys { kind, after, max } = request;
+                dispatch::ask(shared, &address, &StoredKeys { kind, after, max }, tries).await
             })
         };
         Boxed::new(self.run(&ask)).await
@@ -154,6 +179,15 @@ pub(super) async fn inbound(inbound: Inbound<Keys>) -> Result<Found, AskError> {
     Ok(Found::among(entities.map_err(AskError::Journal)?, &Tenant::of(&entity), &kind, max))
 }
 
+/// Like [`inbound`], with the deleted entities.
+pub(super) async fn inbound_stored(inbound: Inbound<StoredKeys>) -> Result<Found, AskError> {
+    let Inbound { shared, entity, shard, command: StoredKeys { kind, after, max }, .. } = inbound;
+    shared.confirm(shard).await?;
+    let entities = shared.journal.entities(shard, after.as_ref(), SCAN_LIMIT).await;
+    let entities = entities.map_err(AskError::Journal)?.into_iter().map(|it| (it, None));
+    Ok(Found::among(entities.collect(), &Tenant::of(&entity), &kind, max))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -168,6 +202,8 @@ mod tests {
     fn wire_format_is_stable() {
         let keys = Keys { kind: "k".into(), after: Some(id("k", "1")), max: 300 };
         golden_command(&[(&keys, 1, "duractor.keys:01016b0131016bac02")]);
+        let keys = StoredKeys { kind: keys.kind, after: keys.after, max: keys.max };
+        golden_command(&[(&keys, 1, "duractor.stored-keys:01016b0131016bac02")]);
         let found = Found { keys: vec!["1".into()], next: Some(id("k", "1")) };
         let found = encode_reply::<Keys>(&found).expect("encodes");
         let bytes = b"\x0dduractor.keys\x01\x01\x011\x01\x01k\x011";

@@ -51,6 +51,7 @@ impl Service for QueryService {
             node.raw_command(name, clients, RateLimit::Counted, Box::new(owner::inbound));
         }
         node.command(ClientAccess::AllEntities, RateLimit::Counted, keys::inbound);
+        node.command(ClientAccess::Denied, RateLimit::Counted, keys::inbound_stored);
         node.state(QueryCounters::default());
         node.state(live::Scouts::default());
         node.state(DeletionRecorder(gaps::record));

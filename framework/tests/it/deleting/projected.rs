@@ -85,3 +85,26 @@ async fn projections_are_told_once_and_in_order_and_can_be_rebuilt() {
         node.kill().await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn deleted_entity_is_found_and_erased() {
+    let world = World::new();
+    let builder = world.builder().register(Tally::default());
+    let node = builder.projection(Unaware::default()).start().await.unwrap();
+    let acme = node.tenant(Tenant::new("acme").unwrap());
+    acme.entity::<Tally>("other").unwrap().ask(Close(1)).await.unwrap();
+    tally(&node, "open").ask(Add(1)).await.unwrap();
+    tally(&node, "closed").ask(Close(1)).await.unwrap();
+    assert_eq!(keys::<Tally>(&node).await, ["open"]);
+
+    let mut found = node.stored_keys(Tally::KIND, None, 1).await.unwrap();
+    found.extend(node.stored_keys(Tally::KIND, Some(&found[0]), 9).await.unwrap());
+    found.sort();
+    assert_eq!(found, ["closed", "open"]);
+    for key in found {
+        tally(&node, &key).erase().await.unwrap();
+    }
+    assert_eq!(node.stored_keys(Tally::KIND, None, 9).await.unwrap(), [""; 0]);
+    assert_eq!(acme.stored_keys(Tally::KIND, None, 9).await.unwrap(), ["other"]);
+    finish(node).await;
+}
