@@ -248,7 +248,7 @@ pub fn shared<E: EventSourced>(entity: &EntityRef<E>) -> Arc<E> {
 ///
 /// See [`EntityRef::history`].
 pub async fn records<E: EventSourced>(entity: &EntityRef<E>) -> Result<Vec<EventRecord>, AskError> {
-    let chunks: Vec<Vec<EventRecord>> = entity.records(Seq(1)).await?.try_collect().await?;
+    let chunks: Vec<Vec<EventRecord>> = entity.records(Seq(1), true).await?.try_collect().await?;
     Ok(chunks.concat())
 }
 

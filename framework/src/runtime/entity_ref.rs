@@ -25,7 +25,7 @@ use crate::{
     },
     runtime::{
         dispatch::await_reply,
-        history::{RecordedEvent, Records, read, read_with_metadata, records},
+        history::{RecordedEvent, Records, read, read_with_metadata, records, skip_earlier_lives},
         mailbox::{EntityRegistry, Mailbox, TELL_BACKLOG},
         remote_inspect,
         replica_cache::ReplicaRead,
@@ -208,7 +208,8 @@ impl<E: EventSourced> EntityRef<E> {
     /// The first event has number 1.
     ///
     /// Use it for an audit trail, for example. It reads the journal and does not load the entity
-    /// into memory. Deleted events are omitted.
+    /// into memory. Deleted events are omitted, and so are those from before the entity was last
+    /// [deleted](crate::Effect::delete).
     ///
     /// All returned events are held in memory at once, so read a long history in pages, starting
     /// each page after the last sequence number of the previous one. A page with fewer than `max`
@@ -254,9 +255,9 @@ impl<E: EventSourced> EntityRef<E> {
         let shared = &self.kind.shared;
         let ask_timeout = self.kind.settings().ask_timeout;
         if shared.router.is_none() {
-            return self.records(from).await;
+            return self.records(from, false).await;
         }
-        match timeout(CATCH_UP_TIMEOUT.min(ask_timeout / 4), self.records(from)).await {
+        match timeout(CATCH_UP_TIMEOUT.min(ask_timeout / 4), self.records(from, false)).await {
             Ok(Ok(records)) => Ok(records),
             Ok(Err(error)) if !error.is_transient() => Err(error),
             _ => Ok(remote_inspect::records(shared, &self.id, from, ask_timeout)),
@@ -264,8 +265,9 @@ impl<E: EventSourced> EntityRef<E> {
     }
 
     /// Returns the entity's records, including the framework's own events. A node with a replica
-    /// waits for it to catch up, because only local records are complete.
-    pub(crate) async fn records(&self, from: Seq) -> Result<Records, AskError> {
+    /// waits for it to catch up, because only local records are complete. With `all_lives`, they
+    /// include those from before a deletion.
+    pub(crate) async fn records(&self, from: Seq, all_lives: bool) -> Result<Records, AskError> {
         let shared = &self.kind.shared;
         let ask_timeout = self.kind.settings().ask_timeout;
         let expires_at = deadline(ask_timeout);
@@ -290,7 +292,8 @@ impl<E: EventSourced> EntityRef<E> {
                 Err(AskError::Unavailable { shard, reason })
             });
             match confirmed {
-                Ok(()) => return Ok(records(shared.journal.as_ref(), &self.id, from)),
+                Ok(()) if all_lives => return Ok(records(&*shared.journal, &self.id, from)),
+                Ok(()) => return self.local_records(from).await,
                 Err(AskError::NotOwner { .. } | AskError::Unavailable { .. })
                     if shared.router.is_some()
                         && Instant::now() + CONFIRM_RETRY_INTERVAL < expires_at =>
@@ -341,7 +344,12 @@ impl<E: EventSourced> EntityRef<E> {
         max: u64,
     ) -> Result<Vec<RecordedEvent<E::Event>>, AskError> {
         self.admit()?;
-        read(records(self.kind.shared.journal.as_ref(), &self.id, from), max).await
+        read(self.local_records(from).await?, max).await
+    }
+
+    async fn local_records(&self, from: Seq) -> Result<Records, AskError> {
+        let shared = &self.kind.shared;
+        Ok(records(&*shared.journal, &self.id, skip_earlier_lives(shared, &self.id, from).await?))
     }
 }
 

@@ -1,11 +1,18 @@
 //! An entity's history: the events that produced its state, as stored in the journal.
 
 use duractor_journal::{EntityId, EventRecord, Journal, ReplayRange, RequestId, Seq, Timestamp};
+use duractor_snapshot::Criteria;
 use futures_util::{StreamExt, TryStreamExt, stream::BoxStream};
 
 use crate::{
     codec::event::Event,
-    entity::{error::AskError, metadata::Metadata, system_state::is_reserved},
+    entity::{
+        error::AskError,
+        metadata::Metadata,
+        state_machine::image,
+        system_state::{SystemState, deletion::is_deletion, is_reserved},
+    },
+    runtime::node_context::NodeContext,
 };
 
 /// A stored event. Returned by [`EntityRef::history`](crate::EntityRef::history).
@@ -30,6 +37,31 @@ pub(crate) fn records(journal: &dyn Journal, entity: &EntityId, from: Seq) -> Re
     // Pass no limit: the journal would also count the framework's events, and any number of those
     // can occur in a row.
     journal.replay(entity, ReplayRange::from(from)).map_err(AskError::Journal).boxed()
+}
+
+/// Returns the sequence number of the entity's latest deletion in this node's replica, or `from` if
+/// that is later.
+///
+/// The events before a deletion are those of an earlier entity with the same key. They may still be
+/// stored, for example for projections, but a reader of one entity treats them as deleted.
+pub(crate) async fn skip_earlier_lives(
+    shared: &NodeContext,
+    entity: &EntityId,
+    from: Seq,
+) -> Result<Seq, AskError> {
+    // The newest snapshot knows the deletions that it covers. Without one, the scan is only longer.
+    let snapshot = shared.snapshots.load(entity, Criteria::ALL).await.ok().flatten();
+    let known = snapshot.and_then(|snapshot| {
+        let parts = image::split(image::generation(&snapshot.state).1).ok()?;
+        Some((snapshot.seq, SystemState::unpack(parts.system).ok()?.last_deletion()))
+    });
+    let (covered, deletion) = known.unwrap_or_default();
+    let mut start = deletion.map_or(from, |deletion| deletion.at.max(from));
+    let mut chunks = records(&*shared.journal, entity, start.max(covered.next()));
+    while let Some(chunk) = chunks.try_next().await? {
+        start = chunk.iter().rfind(|it| is_deletion(it)).map_or(start, |deletion| deletion.seq);
+    }
+    Ok(start)
 }
 
 /// Reads events until it has `max` of them or the stream ends.

@@ -24,7 +24,7 @@ use crate::{
     },
     runtime::{
         dispatch,
-        history::Records,
+        history::{Records, skip_earlier_lives},
         node_context::{DynRegistry, NodeContext},
     },
     sharding::router::InboundCommand,
@@ -157,7 +157,8 @@ async fn execute(
         History::NAME => {
             let request = History::decode(version, payload).map_err(AskError::Codec)?;
             shared.confirm(shard).await?;
-            let mut pieces = shared.journal.replay(&entity, ReplayRange::from(Seq(request.from)));
+            let from = skip_earlier_lives(shared, &entity, Seq(request.from)).await?;
+            let mut pieces = shared.journal.replay(&entity, ReplayRange::from(from));
             let piece = pieces.next().await.transpose().map_err(AskError::Journal)?;
             let records = piece.unwrap_or_default().into_iter();
             let split = |mut record: EventRecord| {

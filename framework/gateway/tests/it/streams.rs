@@ -56,6 +56,38 @@ async fn state_is_streamed_until_the_entity_is_erased() {
     assert_eq!(api.get("/counter/a/events").await.rejection(), (410, "erased"));
 }
 
+/// A projection, for which the events of deleted counters are kept.
+struct Follower;
+
+impl duractor::projection::Projection for Follower {
+    const NAME: &'static str = "follower";
+    type Entity = Counter;
+
+    async fn project(
+        &self,
+        _: duractor::projection::Chunk<Added>,
+        _: &duractor::Singleton,
+    ) -> Result<(), duractor::BoxError> {
+        Ok(())
+    }
+}
+
+#[tokio::test]
+async fn reused_key_has_no_events_of_the_earlier_entity() {
+    let dir = tempfile::tempdir().unwrap();
+    let builder = Node::builder(dir.path()).register(Counter(EntitySettings::default()));
+    let node = builder.projection(Follower).start().await.unwrap();
+    let api = Api::serve(watcher(&node)).await;
+    let counter = node.entity::<Counter>("a").unwrap();
+    counter.ask(Add(1)).await.unwrap();
+    counter.ask(Delete).await.unwrap();
+    counter.ask(Add(7)).await.unwrap();
+    let mut events = api.watch("/counter/a/events", &[]).await;
+    assert_eq!(events.next().await.unwrap()["deleted"], true);
+    assert_eq!(added(&mut events).await, Some(7));
+    assert_eq!(api.get("/counter/a/events?after=0").await.rejection(), (410, "cannot-resume"));
+}
+
 #[tokio::test]
 async fn bad_position_is_rejected() {
     let (node, _dir) = node(EntitySettings::default()).await;

@@ -96,7 +96,12 @@ impl<E: EventSourced> ClientRef<E> {
     }
 
     fn records(&self, from: Seq) -> Result<Records, AskError> {
-        Ok(entity::records(self.source(shapes::events::<E>())?, self.id.clone(), from, ASK_TIMEOUT))
+        Ok(entity::records(
+            self.source(shapes::events::<E>())?,
+            self.id.clone(),
+            (from, true),
+            ASK_TIMEOUT,
+        ))
     }
 
     fn source(&self, shapes: Vec<Declared>) -> Result<Source, AskError> {

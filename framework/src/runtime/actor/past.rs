@@ -18,6 +18,7 @@ use crate::{
         system_state::{deletion::is_marker, is_reserved},
     },
     runtime::{
+        history::skip_earlier_lives,
         mailbox::{EntityRegistry, Mailbox},
         watchdog::Activity,
     },
@@ -73,6 +74,12 @@ pub(crate) async fn recover(
         AsOf::Time(time) => revision_at(mailbox, time, head).await?,
     };
     let Some(target) = target else { return Ok(Err(NoState::Deleted(head.deleted_to))) };
+    if Seq::ZERO < target && target < head.last_seq {
+        let start = skip_earlier_lives(&kind.shared, id, target).await?;
+        if start > target {
+            return Ok(Err(NoState::Deleted(Seq(start.0 - 1))));
+        }
+    }
     let (base, unread) = snapshot::load_up_to(mailbox, target).await;
     let past = replay_to(mailbox, base, target).await?;
     let Err(NoState::Deleted(to)) = past else { return Ok(past) };

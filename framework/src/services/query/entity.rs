@@ -44,7 +44,8 @@ impl<E: EventSourced> EntityRef<E> {
     ///
     /// # Errors
     ///
-    /// - [`QueryError::EventsDeleted`] if the events that lead to that state are deleted.
+    /// - [`QueryError::EventsDeleted`] if the events that lead to that state are deleted, or the
+    ///   entity has been [deleted](crate::Effect::delete) since.
     /// - [`QueryError::UnreadableState`] if one of them cannot be decoded or applied.
     /// - [`QueryError::Unavailable`] if the owner does not reply within the
     ///   [`ask_timeout`](crate::EntitySettings::ask_timeout).
@@ -114,18 +115,23 @@ pub(crate) fn decode<S: DeserializeOwned>(
 }
 
 /// Streams the entity's records from its owner. The timeout applies to each chunk.
-pub(crate) fn records(source: Source, entity: EntityId, from: Seq, timeout: Duration) -> Records {
-    let next = move |from| {
+pub(crate) fn records(
+    source: Source,
+    entity: EntityId,
+    (from, skips_earlier_lives): (Seq, bool),
+    timeout: Duration,
+) -> Records {
+    let next = move |(from, skips_earlier_lives)| {
         let (source, entity) = (source.clone(), entity.clone());
         async move {
             let shard = source.map().of(&entity);
-            let request = Request::History { entity: entity.clone(), from };
+            let request = Request::History { entity: entity.clone(), from, skips_earlier_lives };
             let reply = source.ask_about(&entity, request, timeout).await;
             let reply = reply.map_err(|error| error.into_read(shard))?;
             let records = reply.body.into_page().ok_or_else(|| unexpected(shard))?.records;
             let next = records.last().map(|last| last.seq.next());
-            Ok::<_, AskError>(next.map(|next| (records, next)))
+            Ok::<_, AskError>(next.map(|next| (records, (next, false))))
         }
     };
-    stream::try_unfold(from, next).boxed()
+    stream::try_unfold((from, skips_earlier_lives), next).boxed()
 }

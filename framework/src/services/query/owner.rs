@@ -26,6 +26,7 @@ use crate::{
     },
     runtime::{
         actor::past::{self, AsOf, NoState},
+        history::skip_earlier_lives,
         node_context::NodeContext,
     },
     sharding::{ownership::ShardOwnership, router::InboundCommand},
@@ -98,7 +99,10 @@ async fn answer(
         Request::Superseded { filter, end } => {
             Body::Extended(states::superseded(shared, shard, filter, end).await?)
         }
-        Request::History { entity, from } => {
+        Request::History { entity, mut from, skips_earlier_lives } => {
+            if skips_earlier_lives {
+                from = skip_earlier_lives(shared, &entity, from).await?;
+            }
             let chunk = shared.journal.replay(&entity, ReplayRange::from(from)).try_next().await;
             let mut records = chunk.map_err(AskError::journal)?.unwrap_or_default();
             // A history needs only the request id of a system event.

@@ -51,7 +51,13 @@ pub(crate) enum Request {
     /// Replies with [`Body::Extended`].
     Superseded { filter: Filter, end: Position },
     /// Replies with a page of the entity's next records, which is empty if there are no more.
-    History { entity: EntityId, from: Seq },
+    History {
+        entity: EntityId,
+        from: Seq,
+        /// Whether to skip the records from before the entity's latest deletion.
+        #[serde(default)]
+        skips_earlier_lives: bool,
+    },
     /// Replies with [`Body::State`].
     State { entity: EntityId, point: AsOf },
     /// Replies with [`Body::Gap`]. A release that does not know this replies with an error.

@@ -92,7 +92,7 @@ pub(super) async fn download(
 ) -> Result<Option<Vec<Bytes>>, AskError> {
     let source = target.backend.source();
     let entity = target.entity.clone();
-    let mut records = entity::records(source, entity, Seq(span.first), target.timeout);
+    let mut records = entity::records(source, entity, (Seq(span.first), false), target.timeout);
     let mut chunks = BTreeMap::new();
     let mut next = span.first;
     while next <= span.last {

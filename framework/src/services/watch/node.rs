@@ -20,6 +20,8 @@ use crate::{
 impl<E: EventSourced> EntityRef<E> {
     /// Streams the entity's committed events and deletions in order: first the stored ones, and
     /// then each new one. Use [`Watch::after`] or [`Watch::starting_now`] to start elsewhere.
+    /// If the entity has been [deleted](crate::Effect::delete), a watch starts no earlier than its
+    /// latest deletion.
     ///
     /// The entity need not exist, and is neither loaded nor kept in memory. See [`Watch`] for the
     /// errors.

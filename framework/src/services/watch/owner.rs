@@ -24,6 +24,7 @@ use crate::{
     },
     runtime::{
         actor::detached,
+        history::skip_earlier_lives,
         node_context::{CLAIM_TIMEOUT, NodeContext, not_claimed},
         service::Inbound,
     },
@@ -79,12 +80,22 @@ fn end_of_wait(shared: &NodeContext, watchers_deadline: Option<Instant>) -> Inst
 async fn read(
     shared: &Arc<NodeContext>,
     (entity, epoch): (&EntityId, Term),
-    &Request { mut from, wants_state, ref awaited, .. }: &Request,
+    &Request { phase, mut from, wants_state, ref awaited, .. }: &Request,
     until: Option<Instant>,
 ) -> Result<Body, AskError> {
     let feed = shared.feeds.subscribe(entity);
     if wants_state && from == Start::Oldest {
         return state(shared, entity).await;
+    }
+    // A watch that is open gets the events that lead up to a deletion, but a new one does not.
+    let mut hidden_to = Seq::ZERO;
+    if phase == Phase::Open && !wants_state && from != Start::Now {
+        let after = if let Start::After(after) = from { after } else { Seq::ZERO };
+        let first = Seq(after.0.saturating_add(1));
+        hidden_to = Seq(skip_earlier_lives(shared, entity, first).await?.0 - 1);
+        if from != Start::Oldest && hidden_to > after {
+            return Ok(Body::Missed(hidden_to));
+        }
     }
     let body = loop {
         let version = feed.version();
@@ -94,7 +105,7 @@ async fn read(
         };
         let mut body = match live {
             Some(body) => body,
-            None => catch_up(shared, entity, from).await?,
+            None => catch_up(shared, entity, from, hidden_to).await?,
         };
         let Body::Records(records, through) = &mut body else { break body };
         if !awaited.is_empty() {
@@ -123,14 +134,20 @@ async fn read(
     if wants_state && has_changed { state(shared, entity).await } else { Ok(body) }
 }
 
-/// Reads one chunk of events from the journal.
-async fn catch_up(shared: &NodeContext, entity: &EntityId, from: Start) -> Result<Body, AskError> {
+/// Reads one chunk of events from the journal. The oldest event is the one after `hidden_to` at the
+/// earliest.
+async fn catch_up(
+    shared: &NodeContext,
+    entity: &EntityId,
+    from: Start,
+    hidden_to: Seq,
+) -> Result<Body, AskError> {
     let head = shared.journal.head(entity).await.map_err(AskError::journal)?;
     if head == Head::ERASED {
         return Err(AskError::Erased { entity: entity.clone() });
     }
     let after = match from {
-        Start::Oldest => head.deleted_to,
+        Start::Oldest => head.deleted_to.max(hidden_to),
         Start::Now => head.last_seq,
         Start::After(after) if planted!(WatchSkipsDeleted) => after.max(head.deleted_to),
         Start::After(after) => after,

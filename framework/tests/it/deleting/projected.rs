@@ -108,3 +108,35 @@ async fn deleted_entity_is_found_and_erased() {
     assert_eq!(acme.stored_keys(Tally::KIND, None, 9).await.unwrap(), ["other"]);
     finish(node).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn readers_of_a_reused_key_get_nothing_of_the_earlier_entity() {
+    use duractor::query::QueryError;
+
+    let world = World::new();
+    let builder = world.builder().register(Tally::default());
+    let node = builder.projection(Unaware::default()).start().await.unwrap();
+    let a = tally(&node, "a");
+    a.ask(Add(1)).await.unwrap();
+    a.ask(Close(2)).await.unwrap();
+    a.ask(Add(7)).await.unwrap();
+    sleep(MINUTE).await;
+    assert_eq!(world.journal.head(a.id()).await.unwrap().deleted_to, Seq::ZERO);
+    for has_snapshot in [true, false] {
+        if !has_snapshot {
+            world.snapshots.purge(Box::new(|_: &EntityId, _| false)).await.unwrap();
+        }
+        for history in [a.history(Seq(1), 9).await, a.local_history(Seq(1), 9).await] {
+            assert_eq!(Vec::from_iter(history.unwrap().iter().map(|it| it.event.by)), [7]);
+        }
+        let watched: Vec<_> = a.watch().take(2).map_ok(|it| it.seq).try_collect().await.unwrap();
+        assert_eq!(watched, [Seq(3), Seq(4)], "the deletion, and the new entity's event");
+        let resumed = a.watch().after(Seq(1)).started().await;
+        assert!(matches!(resumed, Err(QueryError::MissedEvents { deleted_to: Seq(2), .. })));
+        a.watch().after(Seq(2)).started().await.map(drop).unwrap();
+        let past = a.state_as_of(Seq(2)).await;
+        assert!(matches!(past, Err(QueryError::EventsDeleted { deleted_to: Seq(2), .. })));
+        assert!(a.state_as_of(Seq(3)).await.unwrap().is_deleted);
+    }
+    finish(node).await;
+}
