@@ -104,7 +104,7 @@ impl EntityRegistry {
     }
 
     /// Returns the mailboxes that match the predicate, in an order that depends only on their ids.
-    fn all(&self, wanted: impl Fn(&Mailbox) -> bool) -> Vec<Arc<Mailbox>> {
+    pub(crate) fn all(&self, wanted: impl Fn(&Mailbox) -> bool) -> Vec<Arc<Mailbox>> {
         let wanted = self.mailboxes.iter().filter(|mailbox| wanted(mailbox));
         let mut all: Vec<_> = wanted.map(|mailbox| mailbox.clone()).collect();
         all.sort_by_cached_key(|mailbox| mailbox.id.hash64());

@@ -14,7 +14,10 @@ use crate::{
     entity::{erased_effect::Options, error::AskError, system_state::Call},
     runtime::{dispatch::dispatch, node_context::NodeContext},
     services::{
-        query::{keys::Search, source::Source},
+        query::{
+            keys::{Deleted, Search},
+            source::Source,
+        },
         store::totals::Stores,
         transaction::{TransactionError, TransactionReplies, remote::Plan},
     },
@@ -123,7 +126,9 @@ impl Backend for NodeBackend {
     ) -> BoxFuture<'a, Result<Vec<String>, AskError>> {
         Box::pin(async move {
             self.0.admit_tenant(tenant, 1)?;
-            Search::begin(tenant, kind, after, max, &self.0.map)?.run_on(&self.0).await
+            Search::begin(tenant, kind, after, max, &self.0.map)?
+                .run_on(&self.0, Deleted::Omitted)
+                .await
         })
     }
 
