@@ -360,6 +360,7 @@ impl Feature for ReadModels {
     fn check<'a>(&'a self, swarm: &'a Swarm, _: Rng) -> Step<'a> {
         Box::pin(async move {
             self.check_database(swarm, false).await?;
+            self.drop_retired(swarm).await?;
             self.check_embedded(swarm).await
         })
     }
