@@ -79,7 +79,11 @@ impl Erasure {
             let stage = match swarm.primary().ask(async |it| it.erasure_status(&id).await).await {
                 Ok(Some(status)) if status.purged.is_some() => status.stage,
                 // It did not exist when its tenant was erased.
-                Ok(None) if *diary >= DIARIES && swarm.contents().is_erased(*diary) => continue,
+                Ok(None)
+                    if *diary >= DIARIES && swarm.contents().diaries.get(*diary) == Some(&None) =>
+                {
+                    continue;
+                }
                 other => return Ok(Some(format!("diary {diary}: {other:?}"))),
             };
             if let Some(copy) = self.find_copy(swarm, *diary, stage) {
