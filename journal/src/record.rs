@@ -111,3 +111,29 @@ impl Default for Limits {
         }
     }
 }
+
+/// The requests that [`Journal::find_requests`](crate::Journal::find_requests) looks for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RequestSearch {
+    /// The entity that may have executed them.
+    pub entity: EntityId,
+    /// Their [fingerprints](RequestId::fingerprint).
+    pub fingerprints: Vec<u64>,
+    /// The first event to search.
+    pub from: Seq,
+    /// The last event to search.
+    pub to: Seq,
+    /// The earliest timestamp of the events to search.
+    pub since: Timestamp,
+}
+
+impl RequestSearch {
+    /// Returns whether a record of the entity is among those that are searched for.
+    #[must_use]
+    pub fn matches(&self, record: &EventRecord) -> bool {
+        let is_wanted = |id: &RequestId| self.fingerprints.contains(&id.fingerprint(&self.entity));
+        (self.from..=self.to).contains(&record.seq)
+            && record.timestamp >= self.since
+            && record.request.as_ref().is_some_and(|request| is_wanted(&request.id))
+    }
+}

@@ -1,4 +1,4 @@
-//! Request ids, and the search for the batches that have them.
+//! Request ids.
 //!
 //! A stored id may be *bound* to a digest of its command. The digest is the end of the stored text,
 //! and so goes wherever the id does: into the journal, snapshots and backups. These forms are
@@ -20,10 +20,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128};
 
-use crate::{
-    id::{EntityId, Seq, Timestamp},
-    record::EventRecord,
-};
+use crate::id::EntityId;
 
 /// Maximum length of a request id, in UTF-8 bytes.
 pub const MAX_REQUEST_ID_BYTES: usize = 128;
@@ -156,32 +153,6 @@ impl Hash for RequestId {
     }
 }
 
-/// The requests that [`Journal::find_requests`](crate::Journal::find_requests) looks for.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RequestSearch {
-    /// The entity that may have executed them.
-    pub entity: EntityId,
-    /// Their [fingerprints](RequestId::fingerprint).
-    pub fingerprints: Vec<u64>,
-    /// The first event to search.
-    pub from: Seq,
-    /// The last event to search.
-    pub to: Seq,
-    /// The earliest timestamp of the events to search.
-    pub since: Timestamp,
-}
-
-impl RequestSearch {
-    /// Returns whether a record of the entity is among those that are searched for.
-    #[must_use]
-    pub fn matches(&self, record: &EventRecord) -> bool {
-        let is_wanted = |id: &RequestId| self.fingerprints.contains(&id.fingerprint(&self.entity));
-        (self.from..=self.to).contains(&record.seq)
-            && record.timestamp >= self.since
-            && record.request.as_ref().is_some_and(|request| is_wanted(&request.id))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -207,6 +178,9 @@ mod tests {
     fn stored_forms_are_stable() {
         let id = RequestId::new("r").unwrap();
         assert_eq!(id.bind(DIGEST).stored(), format!("r\u{1e}{DIGEST}"));
-        assert_eq!(id.fingerprint(&EntityId::new("order", "1").unwrap()), 0);
+        assert_eq!(
+            id.fingerprint(&EntityId::new("order", "1").unwrap()),
+            17_798_972_293_496_733_702
+        );
     }
 }

@@ -130,7 +130,7 @@ mod tests {
     #[test]
     fn digests_are_stable() {
         let fields = Fields::of(&Deposit { cents: 5 }).unwrap();
-        assert_eq!(fields.text(), "v");
+        assert_eq!(fields.text(), "v000200000000000929e358d27ae3ee2");
         assert_eq!(fields.vetoed(), fields.text().replace('v', "x"));
         assert_eq!(fields.text().len(), RequestId::DIGEST_BYTES);
     }

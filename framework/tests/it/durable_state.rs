@@ -57,7 +57,7 @@ async fn latest_state_is_kept_and_older_states_are_deleted() {
     let node = start(&world).await;
     let one = node.entity::<Profile>("one").unwrap();
     assert_eq!(one.ask(Name).await.unwrap(), "n7");
-    let again = one.ask(Rename { to: "other".into() }).request_id(request("r2"));
+    let again = one.ask(Rename { to: "n2".into() }).request_id(request("r2"));
     assert_eq!(again.await.unwrap(), 2, "duplicates are detected although their record is deleted");
     assert_eq!(one.ask(Name).await.unwrap(), "n7");
     finish(node).await;

@@ -432,7 +432,8 @@ async fn reminder_whose_batch_the_journal_rejects_waits() {
 async fn limit_of_attempts_holds_although_its_sender_keeps_passivating() {
     let node = start(World::new().builder(), defaults().delivery_attempts(20)).await;
     run(&node, "s", [Deliver("a".into(), vec![PanicInHandler])]).await;
-    for _ in 0..13 {
+    // One incarnation has time for 9 attempts at most.
+    for _ in 0..40 {
         serves(&node, 10).await;
         run(&node, "s", [Passivate]).await;
     }

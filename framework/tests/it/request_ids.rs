@@ -166,6 +166,7 @@ async fn log_finds_the_ids_of_a_busy_entity() {
         assert!(replies.into_iter().map(Result::unwrap).eq(1..=3000));
         let id = wallet(&node).id().clone();
         node.shutdown().await;
+        bank.world.snapshots.reopen();
         let saved = bank.world.snapshots.load(&id, Criteria::ALL).await.unwrap().unwrap();
         assert!(saved.state.len() < 1500, "{} bytes", saved.state.len());
     }

@@ -267,10 +267,11 @@ async fn retry_returns_original_replies() {
         node.kill().await;
         let node = start(&world).await;
         assert_eq!(run(&node, request("t")).await.unwrap(), (Ok(1), Ok(4)));
-        // An aborted transaction can be retried with the same ID.
+        // A veto is final for its id.
         assert_err!(run(&node, request("u")).await, TransactionError::Vetoed(_));
         let [a, b] = &funded_purses(&node, together, 9).await;
-        assert_eq!(run(&node, request("u")).await.unwrap(), (Ok(6), Ok(9)));
+        assert_err!(run(&node, request("u")).await, TransactionError::Vetoed(_));
+        assert_eq!(run(&node, request("v")).await.unwrap(), (Ok(6), Ok(9)));
         assert_eq!((content(a).await, content(b).await), (6, 9));
         finish(node).await;
     }

@@ -51,6 +51,10 @@ impl EventSourced for Wallet {
     type Event = Logged;
     type Commands = (Earn, Spend, Record, Deliver, Earned, Read);
 
+    fn settings(&self) -> EntitySettings {
+        EntitySettings::default().delivery_attempts(3)
+    }
+
     fn apply(log: &mut Vec<String>, event: &Logged) {
         log.push(match event {
             Logged::Text(text) => text.clone(),

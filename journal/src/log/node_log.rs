@@ -40,7 +40,7 @@ use crate::{
     id::{EntityId, Position, Seq, ShardId},
     journal::{Head, ListedEntity, RecordChunks, ReplayRange},
     record::EventRecord,
-    request::RequestSearch,
+    record::RequestSearch,
     shard_map::SharedShardMap,
     tier::Tier,
     wait::until,

@@ -232,6 +232,8 @@ async fn check_diagnostics(served: &Served) {
 }
 
 async fn check_bundle(served: &Served) {
+    // The bundle has only the audit log's last entries.
+    served.run("quarantine clear notes KEY").await;
     served.run(&format!("scrub start --reason {TOKEN}")).await.exits(6);
     served.run("support-bundle -o bundle.tar").await.exits(0);
     served.run("support-bundle -o bundle.tar").await.exits(1).says("exists");

@@ -115,9 +115,9 @@ async fn only_the_same_caller_gets_the_reply_if_callers_are_identified() {
     assert_eq!(event.request_id, RequestId::new("one").ok());
 }
 
-/// The gateway of an earlier release sends the key as a plain request id.
+/// A Rust caller is another caller, although it may repeat a gateway's request.
 #[tokio::test]
-async fn request_runs_once_if_one_attempt_has_no_digest() {
+async fn key_that_a_rust_caller_uses_too_runs_once() {
     let (node, _dir) = node(EntitySettings::default()).await;
     let api = Api::serve(gateway(&node)).await;
     let plain = async |key: &str| {
@@ -125,14 +125,14 @@ async fn request_runs_once_if_one_attempt_has_no_digest() {
         counter.ask(Add(5)).request_id(RequestId::new("one").unwrap()).await.unwrap()
     };
     assert_eq!(plain("a").await, 5);
-    assert_eq!(api.post("/counter/a/Add", &[KEY], "5").await.json, 5);
+    assert_eq!(api.post("/counter/a/Add", &[KEY], "5").await.problem(), REUSED_OR_RETRIED);
     assert_eq!(api.post("/counter/b/Add", &[KEY], "5").await.json, 5);
     assert_eq!(plain("b").await, 5);
 }
 
 #[tokio::test]
-async fn other_body_is_rejected_after_the_reply_is_dropped() {
-    // A count of 1 reduces the first request to a fingerprint, and the other drops only its reply.
+async fn other_body_is_rejected_after_the_reply_has_left_memory() {
+    // A count of 1 evicts the first request, and the large replies evict its reply.
     for count in [1, 1000] {
         let (node, _dir) = node(EntitySettings::default().dedup_count(count)).await;
         let api = Api::serve(gateway(&node)).await;
@@ -142,7 +142,7 @@ async fn other_body_is_rejected_after_the_reply_is_dropped() {
             counter.ask(Pad(500_000)).with_generated_request_id().await.unwrap();
         }
         let retry = api.post("/counter/a/Pad", &[KEY], "200").await;
-        assert_eq!(retry.problem(), (409, "already-executed", true, false));
+        assert_eq!(retry.json, json!("x".repeat(200)));
         assert_eq!(api.post("/counter/a/Pad", &[KEY], "201").await.rejection(), REUSED);
     }
 }
@@ -152,10 +152,11 @@ async fn other_body_is_rejected_after_the_reply_is_dropped() {
 async fn stored_request_id_is_stable() {
     let (node, _dir) = node(EntitySettings::default()).await;
     let api = Api::serve(gateway(&node).caller(|_, _| "ada".to_owned())).await;
-    let stored = RequestId::new("one\u{1e}c7785d4839140a8011159442d249f612").unwrap();
-    node.entity::<Counter>("a").unwrap().ask(Add(5)).request_id(stored).await.unwrap();
     let headers = [KEY];
     assert_eq!(api.post("/counter/a/Add", &headers, "5").await.json, 5);
+    let history = node.entity::<Counter>("a").unwrap().history(Seq::ZERO, 1).await.unwrap();
+    let stored = history[0].request_id.as_ref().map(RequestId::stored);
+    assert_eq!(stored, Some("one\u{1e}c7785d4839140a8011159442d249f612"));
     assert_eq!(api.post("/counter/a/Add", &headers, "6").await.rejection(), REUSED);
 }
 

@@ -165,6 +165,7 @@ impl SystemState {
         let before = known.map_or(0, BTreeMap::len);
         let mut deliveries = 0;
         let mut reminders = before;
+        let delivers = requests.iter().any(|it| matches!(it, SystemRequest::Deliver { .. }));
         let mut events = Vec::with_capacity(requests.len());
         for request in requests {
             let event = match request {
@@ -228,8 +229,7 @@ impl SystemState {
         if deliveries > limits.outbox {
             return Err(Denied::Limit("pending deliveries", limits.outbox));
         }
-        let delivers = || events.iter().any(|event| matches!(event, Reserved::Deliver { .. }));
-        if self.outbox().is_some_and(|it| it.letters().len() > MAX_DEAD_LETTERS) && delivers() {
+        if delivers && self.outbox().is_some_and(|it| it.letters().len() > MAX_DEAD_LETTERS) {
             let what = "abandoned deliveries, which an operator must retry or discard";
             return Err(Denied::Limit(what, MAX_DEAD_LETTERS));
         }

@@ -93,6 +93,8 @@ fn event_encodings_are_stable() {
         (&[awaited], "duractor.call-awaited", 1, "070157010100017201016401016b0176"),
         (&[Reserved::Deleted { settled: true }], "duractor.deleted", 1, "01"),
         (&[Reserved::StillDeleted {}], "duractor.still-deleted", 1, ""),
+        (&[Reserved::Answered {}], "duractor.answered", 1, ""),
+        (&[Reserved::Absent {}], "duractor.absent", 1, ""),
         (&[deliver], "duractor.deliver", 1, "01430201700701015401016b0131"),
         (&[Reserved::Delivered { number: 7 }], "duractor.delivered", 1, "07"),
         (&[undelivered], "duractor.undelivered", 1, "070172"),

@@ -9,14 +9,25 @@ use super::replay::Replay;
 use crate::{
     id::Seq,
     journal::ReplayRange,
-    log::segment::{
-        event_index::stored::MIN_EVENTS,
-        file_set::{Files, Source},
-        read_mode::{ReadMiss, ReadMode},
-        request_index::candidates,
+    log::{
+        format::{
+            bloom::{self, page_of},
+            codec::Reader,
+            frame::{HEADER_BYTES, Kind},
+        },
+        segment::{
+            event_index::{
+                stored::{MIN_EVENTS, decode_root, rows},
+                time_key,
+            },
+            file_set::{Files, Source},
+            footer::{PAGE_BYTES, TRAILER_BYTES},
+            read_mode::{ReadMiss, ReadMode},
+            request_index::{FILTER_PAGE_BYTES, Root, decode_tables},
+            sealed::Sealed,
+        },
     },
-    record::EventRecord,
-    request::RequestSearch,
+    record::{EventRecord, RequestSearch},
 };
 
 /// Returns the matching records. Calls `wake_maintenance` if a file needs a new index.
@@ -67,4 +78,75 @@ pub(crate) fn find_requests(
         }
     }
     Ok(found)
+}
+
+/// Reads a frame of the index. Returns `None` if it is damaged.
+fn read<T>(
+    sealed: &Sealed,
+    at: (u64, usize),
+    access: ReadMode,
+    decode: impl FnOnce(&[u8]) -> Option<T>,
+) -> Result<Option<T>, ReadMiss> {
+    match sealed.frame(at, Kind::Directory, access, decode) {
+        Err(ReadMiss::Failed(crate::JournalError::Corrupt(_))) => Ok(None),
+        read => read.map(Some),
+    }
+}
+
+fn read_root(sealed: &Sealed, access: ReadMode) -> Result<Root, ReadMiss> {
+    let Some(at) = sealed.event_index.root else { return Ok(Root::Missing(u64::MAX)) };
+    let decode = |payload: &[u8]| {
+        let newest = decode_root(payload)?.iter().map(|block| *block.times.end()).max()?;
+        Some((newest, at + (HEADER_BYTES + payload.len()) as u64))
+    };
+    Ok(match read(sealed, (at, PAGE_BYTES), access, decode)? {
+        None => Root::Missing(u64::MAX),
+        Some((newest, end)) if end + TRAILER_BYTES as u64 >= sealed.len => Root::Missing(newest),
+        Some((newest, end)) => read(sealed, (end, PAGE_BYTES), access, decode_tables)?
+            .map_or(Root::Missing(newest), Root::Tables),
+    })
+}
+
+/// Returns the sequence numbers at which a file may have the requests, or `None` if it has no usable
+/// index.
+fn candidates(
+    sealed: &Sealed,
+    search: &RequestSearch,
+    access: ReadMode,
+) -> Result<Option<Vec<Seq>>, ReadMiss> {
+    let root = match sealed.request_root.get() {
+        Some(root) => root,
+        None => read_root(sealed, access).map(|root| sealed.request_root.get_or_init(|| root))?,
+    };
+    let tables = match root {
+        Root::Missing(newest) => return Ok((*newest < time_key(search.since.0)).then(Vec::new)),
+        Root::Tables(tables) => tables,
+    };
+    let mut seqs = Vec::new();
+    let recent = tables.iter().filter(|table| table.newest >= search.since.0);
+    for table in recent.filter(|table| table.entities.contains(&search.entity.hash64())) {
+        for &hash in &search.fingerprints {
+            let at = table.filter + page_of(hash, table.pages) * FILTER_PAGE_BYTES as u64;
+            let bucket_of = |page: &[u8]| {
+                let (bits, bucket) = page.split_last_chunk()?;
+                Some(bloom::may_have(bits, hash).then_some(u64::from_le_bytes(*bucket)))
+            };
+            let bucket = match read(sealed, (at, FILTER_PAGE_BYTES), access, bucket_of)? {
+                None => return Ok(None),
+                Some(None) => continue,
+                Some(Some(bucket)) => bucket,
+            };
+            let decode = |payload: &[u8]| rows(payload, read_row);
+            let Some(rows) = read(sealed, (bucket, PAGE_BYTES), access, decode)? else {
+                return Ok(None);
+            };
+            seqs.extend(rows.into_iter().filter(|row| row.0 == hash as u32).map(|row| row.1));
+        }
+    }
+    Ok(Some(seqs))
+}
+
+fn read_row(reader: &mut Reader<'_>) -> Option<(u32, Seq)> {
+    let low = [reader.byte()?, reader.byte()?, reader.byte()?, reader.byte()?];
+    Some((u32::from_le_bytes(low), Seq(reader.varint()?)))
 }

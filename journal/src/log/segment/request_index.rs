@@ -15,41 +15,31 @@
 
 use std::{io, ops::RangeInclusive};
 
-use super::{
-    event_index::{
-        stored::{decode_root, rows},
-        time_key,
-    },
-    footer::{PAGE_BYTES, PAGE_ROWS, TRAILER_BYTES},
-    read_mode::{ReadMiss, ReadMode},
-    sealed::Sealed,
-};
+use super::{event_index::stored::rows, footer::PAGE_ROWS};
 use crate::{
     buggify::buggify,
-    id::Seq,
     log::format::{
         bloom::{self, FILTER_BYTES, page_of},
-        codec::{Reader, put_varint},
-        frame::{HEADER_BYTES, Kind},
+        codec::put_varint,
+        frame::HEADER_BYTES,
         label::Outline,
     },
-    request::RequestSearch,
 };
 
 const VERSION: u8 = 1;
 /// The number of requests at which a table ends. Each takes 16 bytes of memory until then.
 const TABLE_ROWS: usize = 1 << 20;
 /// The size of a page of a filter, including its header.
-const FILTER_PAGE_BYTES: usize = FILTER_BYTES + 8;
+pub(crate) const FILTER_PAGE_BYTES: usize = FILTER_BYTES + 8;
 
 /// A row of the root.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Table {
-    newest: u64,
+    pub newest: u64,
     /// Contains the hashes of all of the table's entities.
-    entities: RangeInclusive<u64>,
-    filter: u64,
-    pages: u64,
+    pub entities: RangeInclusive<u64>,
+    pub filter: u64,
+    pub pages: u64,
 }
 
 /// What a sealed file has in place of, or as, its request index.
@@ -158,77 +148,6 @@ pub(crate) fn decode_tables(payload: &[u8]) -> Option<Vec<Table>> {
         pages.checked_mul(FILTER_PAGE_BYTES as u64)?.checked_add(filter)?;
         Some(Table { newest, entities, filter, pages })
     })
-}
-
-/// Reads a frame of the index. Returns `None` if it is damaged.
-fn read<T>(
-    sealed: &Sealed,
-    at: (u64, usize),
-    access: ReadMode,
-    decode: impl FnOnce(&[u8]) -> Option<T>,
-) -> Result<Option<T>, ReadMiss> {
-    match sealed.frame(at, Kind::Directory, access, decode) {
-        Err(ReadMiss::Failed(crate::JournalError::Corrupt(_))) => Ok(None),
-        read => read.map(Some),
-    }
-}
-
-fn read_root(sealed: &Sealed, access: ReadMode) -> Result<Root, ReadMiss> {
-    let Some(at) = sealed.event_index.root else { return Ok(Root::Missing(u64::MAX)) };
-    let decode = |payload: &[u8]| {
-        let newest = decode_root(payload)?.iter().map(|block| *block.times.end()).max()?;
-        Some((newest, at + (HEADER_BYTES + payload.len()) as u64))
-    };
-    Ok(match read(sealed, (at, PAGE_BYTES), access, decode)? {
-        None => Root::Missing(u64::MAX),
-        Some((newest, end)) if end + TRAILER_BYTES as u64 >= sealed.len => Root::Missing(newest),
-        Some((newest, end)) => read(sealed, (end, PAGE_BYTES), access, decode_tables)?
-            .map_or(Root::Missing(newest), Root::Tables),
-    })
-}
-
-/// Returns the sequence numbers at which a file may have the requests, or `None` if it has no usable
-/// index.
-pub(crate) fn candidates(
-    sealed: &Sealed,
-    search: &RequestSearch,
-    access: ReadMode,
-) -> Result<Option<Vec<Seq>>, ReadMiss> {
-    let root = match sealed.request_root.get() {
-        Some(root) => root,
-        None => read_root(sealed, access).map(|root| sealed.request_root.get_or_init(|| root))?,
-    };
-    let tables = match root {
-        Root::Missing(newest) => return Ok((*newest < time_key(search.since.0)).then(Vec::new)),
-        Root::Tables(tables) => tables,
-    };
-    let mut seqs = Vec::new();
-    let recent = tables.iter().filter(|table| table.newest >= search.since.0);
-    for table in recent.filter(|table| table.entities.contains(&search.entity.hash64())) {
-        for &hash in &search.fingerprints {
-            let at = table.filter + page_of(hash, table.pages) * FILTER_PAGE_BYTES as u64;
-            let bucket_of = |page: &[u8]| {
-                let (bits, bucket) = page.split_last_chunk()?;
-                Some(bloom::may_have(bits, hash).then_some(u64::from_le_bytes(*bucket)))
-            };
-            let bucket = match read(sealed, (at, FILTER_PAGE_BYTES), access, bucket_of)? {
-                None => return Ok(None),
-                Some(None) => continue,
-                Some(Some(bucket)) => bucket,
-            };
-            let decode = |payload: &[u8]| rows(payload, read_row);
-            let Some(rows) = read(sealed, (bucket, PAGE_BYTES), access, decode)? else {
-                return Ok(None);
-            };
-            seqs.extend(rows.into_iter().filter(|row| row.0 == hash as u32).map(|row| row.1));
-        }
-    }
-    Ok(Some(seqs))
-}
-
-fn read_row(reader: &mut Reader<'_>) -> Option<(u32, Seq)> {
-    let low = [reader.byte()?, reader.byte()?, reader.byte()?, reader.byte()?];
-    Some((u32::from_le_bytes(low), Seq(reader.varint()?)))
 }
 
 #[cfg(test)]

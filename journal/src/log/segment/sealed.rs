@@ -205,7 +205,7 @@ impl Sealed {
 
     /// Reads, verifies and decodes the frame of the given kind at `offset`. Most index frames fit
     /// in a `first_read` of [`PAGE_BYTES`].
-    pub(super) fn frame<T>(
+    pub(crate) fn frame<T>(
         &self,
         (offset, first_read): (u64, usize),
         kind: Kind,

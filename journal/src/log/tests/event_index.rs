@@ -76,10 +76,11 @@ fn query(files: &Arc<Files>, filter: &Filter, from: u64) -> (Vec<u64>, Backlog) 
     (found, backlog)
 }
 
-/// Users have this format on disk. Never change the file.
+/// Users have this format on disk. Never change the files.
 #[test]
 fn index_matches_golden_bytes() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/event-index-v1.sealed");
+    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden");
+    let path = golden.join("request-index-v1.sealed");
     let made = build(120);
     let mut bytes = vec![0; made.len as usize];
     made.file.read_exact_at(0, &mut bytes).unwrap();
@@ -87,9 +88,12 @@ fn index_matches_golden_bytes() {
         fs::write(&path, &bytes).unwrap();
     }
     assert!(fs::read(&path).unwrap() == bytes, "the file differs from its golden file");
-    let files = files_of(Sealed::open(path.clone(), StdDisk.open(&path).unwrap()).unwrap());
-    assert_eq!(query(&files, &tagged("rare"), 0).0, [5, 102]);
-    assert_eq!(query(&files, &between(1_010, 1_013), 0).0, [10, 11, 12]);
+    // The first file has no request index.
+    for path in [golden.join("event-index-v1.sealed"), path] {
+        let files = files_of(Sealed::open(path.clone(), StdDisk.open(&path).unwrap()).unwrap());
+        assert_eq!(query(&files, &tagged("rare"), 0).0, [5, 102]);
+        assert_eq!(query(&files, &between(1_010, 1_013), 0).0, [10, 11, 12]);
+    }
 }
 
 /// Checks the matches and the backlog of several filters, from several positions.

@@ -113,6 +113,6 @@ fn evicted_request_may_appear_twice() {
     };
     assert!(is_wrong(110, 2));
     assert!(!is_wrong(111, 2), "it was evicted by age");
-    assert!(!is_wrong(110, 1), "it was evicted by other requests");
+    assert!(is_wrong(110, 1), "other requests do not evict it");
     assert!(is_wrong(110, 0), "without deduplication it is never resent");
 }

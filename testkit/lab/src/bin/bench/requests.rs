@@ -29,12 +29,13 @@ pub(crate) async fn run(run: &Run, args: &Requests) -> Result {
             new += send(&format!("new-{ids}-{round}"), commands).await?;
         }
         remembered = ids.max(remembered) + ROUNDS * commands;
+        let rate = (ROUNDS * commands) as f64 / old;
         let row = Row::new("requests")
             .with("ids", ids)
-            .number("commands_per_s", (ROUNDS * commands) as f64 / old)
+            .number("commands_per_s", rate)
             .number("over_new_entity", new / old)
             .number("rss_mib", rss as f64 / f64::from(1 << 20));
-        run.print_counts(&row)?;
+        run.print(row, rate, run.probe(EVENT_BYTES).await?)?;
     }
     node.shutdown().await;
     Ok(std::fs::remove_dir_all(&dir)?)
