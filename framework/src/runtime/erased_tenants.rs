@@ -6,13 +6,10 @@
 use std::collections::BTreeSet;
 
 use duractor_journal::{
-    EntityId, JournalError, ReplayRange, ShardId, Term,
-    erasure::{erased_tenant, register_of, tenant_digest},
+    EntityId, Journal, JournalError, ReplayRange, Term, erasure::erased_tenant,
 };
 use futures_util::TryStreamExt;
 use tokio::sync::RwLock;
-
-use crate::{entity::system_state::is_reserved, runtime::node_context::NodeContext};
 
 /// The digests of a shard's erased tenants.
 #[derive(Default)]
@@ -30,38 +27,29 @@ impl ErasedTenants {
     pub(crate) async fn add(&self, digest: [u8; 32]) {
         self.0.write().await.digests.insert(digest);
     }
-}
 
-/// Returns whether a shard that this node owns has a tenant's tombstone.
-pub(crate) async fn contains(
-    shared: &NodeContext,
-    shard: ShardId,
-    digest: [u8; 32],
-) -> Result<bool, JournalError> {
-    let Some(owned) = shared.shard(shard) else { return Err(JournalError::Closed) };
-    let epoch = owned.hold.epoch();
-    let is_current = |known: &Known| epoch.is_some() && known.epoch == epoch;
-    let known = owned.erased_tenants.0.read().await;
-    if is_current(&known) {
-        return Ok(known.digests.contains(&digest));
-    }
-    drop(known);
-    let mut known = owned.erased_tenants.0.write().await;
-    if !is_current(&known) {
-        let mut digests = BTreeSet::new();
-        let mut chunks = shared.journal.replay(&register_of(shard, &shared.map), ReplayRange::ALL);
-        while let Some(records) = chunks.try_next().await? {
-            digests.extend(records.iter().filter_map(erased_tenant));
+    /// Returns whether a register, whose shard this node owns in `epoch`, has a tenant's tombstone.
+    pub(crate) async fn contains(
+        &self,
+        journal: &dyn Journal,
+        (register, epoch): (impl FnOnce() -> EntityId, Option<Term>),
+        digest: [u8; 32],
+    ) -> Result<bool, JournalError> {
+        let is_current = |known: &Known| epoch.is_some() && known.epoch == epoch;
+        let known = self.0.read().await;
+        if is_current(&known) {
+            return Ok(known.digests.contains(&digest));
         }
-        *known = Known { epoch, digests };
-    }
-    Ok(known.digests.contains(&digest))
-}
-
-/// Returns whether an application's entity, whose shard this node owns, is in an erased tenant.
-pub(crate) async fn has_entity(shared: &NodeContext, id: &EntityId) -> Result<bool, JournalError> {
-    match id.tenant().filter(|_| !is_reserved(id.kind())) {
-        Some(name) => Box::pin(contains(shared, shared.map.of(id), tenant_digest(name))).await,
-        None => Ok(false),
+        drop(known);
+        let mut known = self.0.write().await;
+        if !is_current(&known) {
+            let mut digests = BTreeSet::new();
+            let mut chunks = journal.replay(&register(), ReplayRange::ALL);
+            while let Some(records) = chunks.try_next().await? {
+                digests.extend(records.iter().filter_map(erased_tenant));
+            }
+            *known = Known { epoch, digests };
+        }
+        Ok(known.digests.contains(&digest))
     }
 }

@@ -16,7 +16,10 @@ use std::{
 
 use duractor_journal::{
     EntityId, Env, Journal, JournalError, Limits, Member, ShardId, SharedShardMap, Tenant, Term,
-    Timestamp, encryption::Keyring, shard_map::PerShard,
+    Timestamp,
+    encryption::Keyring,
+    erasure::{register_of, tenant_digest},
+    shard_map::PerShard,
 };
 use duractor_snapshot::SnapshotStore;
 use futures_util::future::BoxFuture;
@@ -513,6 +516,25 @@ impl NodeContext {
 
     pub(crate) fn has_level(&self, level: u16) -> bool {
         self.level.load(SeqCst) >= level
+    }
+
+    /// Returns whether a shard that this node owns has a tenant's tombstone.
+    pub(crate) async fn has_tombstone(
+        &self,
+        shard: ShardId,
+        digest: [u8; 32],
+    ) -> Result<bool, JournalError> {
+        let owned = self.shard(shard).ok_or(JournalError::Closed)?;
+        let register = (|| register_of(shard, &self.map), owned.hold.epoch());
+        owned.erased_tenants.contains(&*self.journal, register, digest).await
+    }
+
+    /// Returns whether an application's entity, whose shard this node owns, is in an erased tenant.
+    pub(crate) async fn is_in_erased_tenant(&self, id: &EntityId) -> Result<bool, JournalError> {
+        match id.tenant().filter(|_| !is_reserved(id.kind())) {
+            Some(name) => Box::pin(self.has_tombstone(self.map.of(id), tenant_digest(name))).await,
+            None => Ok(false),
+        }
     }
 
     /// Checks that every member supports a cluster level.

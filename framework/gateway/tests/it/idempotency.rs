@@ -125,7 +125,7 @@ async fn key_that_a_rust_caller_uses_too_runs_once() {
         counter.ask(Add(5)).request_id(RequestId::new("one").unwrap()).await.unwrap()
     };
     assert_eq!(plain("a").await, 5);
-    assert_eq!(api.post("/counter/a/Add", &[KEY], "5").await.problem(), REUSED_OR_RETRIED);
+    assert_eq!(api.post("/counter/a/Add", &[KEY], "5").await.rejection(), REUSED);
     assert_eq!(api.post("/counter/b/Add", &[KEY], "5").await.json, 5);
     assert_eq!(plain("b").await, 5);
 }

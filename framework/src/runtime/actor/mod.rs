@@ -48,7 +48,6 @@ use self::{background::BackgroundWork, search::Search, timers::Alarm, txn_lock::
 use crate::{
     entity::{erased_effect::BoxEnvelope, error::AskError, state_machine::StateMachine},
     runtime::{
-        erased_tenants,
         mailbox::{Mailbox, Resident, Seat, Turn, Wake},
         node_context::{OwnershipGuard, Supervised},
         replica_cache::ReplicaRead,
@@ -252,9 +251,7 @@ impl Incarnation {
         core.check_recovered().map_err(Halt::Quarantine)?;
         // An entity that exists runs until it is erased itself, so that its transactions can end.
         let (shared, id) = (&self.mailbox.kind.shared, &self.mailbox.id);
-        if core.seq() == Seq::ZERO
-            && erased_tenants::has_entity(shared, id).await.map_err(replay::halt)?
-        {
+        if core.seq() == Seq::ZERO && shared.is_in_erased_tenant(id).await.map_err(replay::halt)? {
             return Err(Halt::Refuse(AskError::Erased { entity: id.clone() }));
         }
         if deletion::reclaimable(&self.mailbox, core.meta().obsolete_to()).await.is_some() {

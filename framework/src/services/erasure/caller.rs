@@ -6,7 +6,7 @@ use duractor_journal::{EntityId, ShardId, erasure::Erasure};
 use futures_util::future::{BoxFuture, join_all};
 
 use super::{
-    elsewhere::with_backups,
+    expiry::with_backups,
     model::{EraseError, ErasureStatus},
     wire::{AskErasure, Request, Response},
 };

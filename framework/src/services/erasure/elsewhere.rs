@@ -2,18 +2,13 @@
 //!
 //! An erasure completes only once they have confirmed it. A site confirms as soon as its own copies
 //! are gone, so two sites never wait for each other.
-//!
-//! The register does not record when the earlier backups have expired. That takes days, and must
-//! hold up neither splits nor later erasures, so each request for a status checks the location.
 
 use std::{sync::Weak, time::Duration};
 
 use duractor_journal::{Seq, ShardId, erasure::Erasure};
-use tokio::time::timeout;
 
 use super::{
     caller::{ask, unexpected},
-    model::{ErasureStage, ErasureStatus},
     service::Erasures,
     state::ErasureState,
     wire::{Request, Response},
@@ -26,7 +21,6 @@ use crate::{
 /// The most erasures in one request.
 const MAX_BATCH: usize = 4096;
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(10);
-const EXPIRY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Confirms a shard's open erasures up to the event `through`, oldest first. Returns the event of
 /// the last one that is confirmed, and why the next one is not.
@@ -93,22 +87,4 @@ pub(crate) async fn erase_backups(
         None if has_backups(shared) => Err("backup.url is set, but no archiver runs".to_owned()),
         None => Ok(()),
     }
-}
-
-/// Returns a purged erasure as expiring, unless the backups from before it are known to be gone.
-pub(super) async fn with_backups(shared: &NodeContext, status: ErasureStatus) -> ErasureStatus {
-    let Some(purged) = status.purged.filter(|_| has_backups(shared)) else { return status };
-    let expired = match shared.state::<Archiver>().get().and_then(Weak::upgrade) {
-        Some(archiver) => timeout(EXPIRY_TIMEOUT, archiver.has_expired(purged))
-            .await
-            .unwrap_or_else(|_| Err("the location did not respond".to_owned())),
-        None => Err("no archiver runs".to_owned()),
-    };
-    let reason = match expired {
-        Ok(true) => return status,
-        Ok(false) => "the earlier ones have the data until retention removes them".to_owned(),
-        Err(reason) => reason,
-    };
-    let waiting_for = Some(format!("the backups: {reason}"));
-    ErasureStatus { stage: ErasureStage::Expiring, waiting_for, ..status }
 }

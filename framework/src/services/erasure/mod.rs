@@ -22,6 +22,7 @@
 pub(crate) mod caller;
 pub(crate) mod copied;
 pub(crate) mod elsewhere;
+mod expiry;
 mod model;
 mod owner;
 mod purge;

@@ -21,11 +21,7 @@ use super::{
     state::ErasureState,
     wire::Purged,
 };
-use crate::{
-    cluster::Cluster,
-    entity::error::AskError,
-    runtime::{erased_tenants, node_context::NodeContext},
-};
+use crate::{cluster::Cluster, entity::error::AskError, runtime::node_context::NodeContext};
 
 /// The time limit for committing to a register.
 pub(super) const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -172,7 +168,7 @@ impl Erasures {
         digest: [u8; 32],
     ) -> Result<(), AskError> {
         let shared = &self.shared;
-        if !erased_tenants::contains(shared, shard, digest).await.map_err(AskError::journal)? {
+        if !shared.has_tombstone(shard, digest).await.map_err(AskError::journal)? {
             self.append(shard, vec![NewEvent::new(TENANT_ERASED, 1, digest.to_vec())]).await?;
             shared.shard(shard).ok_or(AskError::ShuttingDown)?.erased_tenants.add(digest).await;
         }

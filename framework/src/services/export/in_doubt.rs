@@ -11,19 +11,15 @@ use duractor_journal::{EntityId, NewEvent, ReplayRange, Seq};
 use duractor_snapshot::Snapshot;
 use futures_util::TryStreamExt;
 
-use super::{
-    read::{WHOLE, piece},
-    wire::{Filter, Item, Mark, Query, TIMEOUT, ask, decode, malformed},
-};
+use super::wire::{Item, Mark, Query, TIMEOUT, ask, decode};
 use crate::{
-    codec::{event::Event, read_state},
+    codec::event::Event,
     entity::{
         error::AskError,
-        event_sourced::EventSourced,
         state_machine::image,
         system_state::{Reserved, SystemState, is_reserved},
         txn::{Decide, TxId},
-        txn_coordinator::{Coordinator, Decided, Decisions, Prepared, coordinator},
+        txn_coordinator::coordinator,
     },
     runtime::{dispatch, node_context::NodeContext},
     support::task::deadline,
@@ -96,33 +92,4 @@ impl InDoubt {
         }
         Ok(records.into_iter().map(Item::of_record).collect())
     }
-}
-
-/// Returns whether a coordinator had committed a preparation at the cut.
-pub(super) async fn was_committed(
-    shared: &Arc<NodeContext>,
-    coordinator: EntityId,
-    prepared: &Prepared,
-    cut: &[Mark],
-) -> Result<bool, AskError> {
-    let (filter, mut state, mut rest) = (Filter::default(), Decisions::default(), Some(WHOLE));
-    while let Some(range) = rest {
-        let read = piece(shared, (&filter, cut), coordinator.clone(), range, usize::MAX).await?;
-        for Item { event, version, bytes, .. } in read.items {
-            match event {
-                None => {
-                    let parts = image::split(image::generation(&bytes).1).map_err(malformed)?;
-                    state = read_state(parts.state).map_err(malformed)?.0;
-                }
-                Some(event) if is_reserved(&event.name) => {}
-                Some(event) => {
-                    for event in Decided::decode(&event.name, version, &bytes).map_err(malformed)? {
-                        Coordinator::apply(&mut state, &event);
-                    }
-                }
-            }
-        }
-        rest = read.rest;
-    }
-    Ok(state.commits().any(|it| it == prepared))
 }

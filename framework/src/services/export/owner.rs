@@ -7,7 +7,7 @@ use duractor_journal::ShardId;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    cut, in_doubt, read,
+    cut, read,
     wire::{Query, Transfer, decode, encode, malformed},
     write,
 };
@@ -66,7 +66,7 @@ async fn answer(
             return encode(&read::piece(shared, (&filter, &cut), entity, range, READ_BYTES).await?);
         }
         Query::WasCommitted { coordinator, prepared, cut } => {
-            return encode(&in_doubt::was_committed(shared, coordinator, &prepared, &cut).await?);
+            return encode(&read::was_committed(shared, coordinator, &prepared, &cut).await?);
         }
         Query::Mark => return encode(&cut::mark(shared, shard).await?),
         Query::Hold => return encode(&cut::hold(shared, shard)),

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     entity::{error::AskError, state_machine::image},
-    runtime::{erased_tenants, node_context::NodeContext},
+    runtime::node_context::NodeContext,
     services::schemas::StoredSchemas,
 };
 
@@ -61,7 +61,7 @@ impl Planner<'_> {
         let mut plan = Plan::default();
         let head = journal.head(&entity).await.map_err(AskError::journal)?;
         if head == Head::ERASED
-            || erased_tenants::has_entity(self.shared, &entity).await.map_err(AskError::journal)?
+            || self.shared.is_in_erased_tenant(&entity).await.map_err(AskError::journal)?
         {
             plan.report.erased = entries.len() as u64;
             return Ok(plan);

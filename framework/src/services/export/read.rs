@@ -8,10 +8,17 @@ use futures_util::{FutureExt, StreamExt, stream};
 
 use super::{
     in_doubt::InDoubt,
-    wire::{Filter, Item, Mark, Piece},
+    wire::{Filter, Item, Mark, Piece, malformed},
 };
 use crate::{
-    entity::{error::AskError, system_state::is_reserved},
+    codec::{event::Event, read_state},
+    entity::{
+        error::AskError,
+        event_sourced::EventSourced,
+        state_machine::image,
+        system_state::is_reserved,
+        txn_coordinator::{Coordinator, Decided, Decisions, Prepared},
+    },
     runtime::{actor::detached, node_context::NodeContext},
     services::inspect::newest_snapshot,
 };
@@ -167,4 +174,33 @@ async fn covering_snapshot(
              them can be read"
         ),
     })
+}
+
+/// Returns whether a coordinator had committed a preparation at the cut.
+pub(super) async fn was_committed(
+    shared: &Arc<NodeContext>,
+    coordinator: EntityId,
+    prepared: &Prepared,
+    cut: &[Mark],
+) -> Result<bool, AskError> {
+    let (filter, mut state, mut rest) = (Filter::default(), Decisions::default(), Some(WHOLE));
+    while let Some(range) = rest {
+        let read = piece(shared, (&filter, cut), coordinator.clone(), range, usize::MAX).await?;
+        for Item { event, version, bytes, .. } in read.items {
+            match event {
+                None => {
+                    let parts = image::split(image::generation(&bytes).1).map_err(malformed)?;
+                    state = read_state(parts.state).map_err(malformed)?.0;
+                }
+                Some(event) if is_reserved(&event.name) => {}
+                Some(event) => {
+                    for event in Decided::decode(&event.name, version, &bytes).map_err(malformed)? {
+                        Coordinator::apply(&mut state, &event);
+                    }
+                }
+            }
+        }
+        rest = read.rest;
+    }
+    Ok(state.commits().any(|it| it == prepared))
 }
