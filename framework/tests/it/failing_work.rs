@@ -304,6 +304,19 @@ async fn operator_ends_work_that_keeps_failing() {
     }
 }
 
+/// The list has the entity's key, and an error that can quote its data.
+#[tokio::test(start_paused = true)]
+async fn erased_entity_leaves_the_list_of_failing_work() {
+    let node = start(World::new().builder(), defaults().idle_timeout(secs(5))).await;
+    run(&node, "r", [Remind("r".into(), 1, vec![PanicInHandler])]).await;
+    sleep(secs(3_000)).await;
+    assert_eq!(node.inspect().failing_work(1).await.total, 1);
+    worker(&node, "r").erase().await.unwrap();
+    node.wait_erased(worker(&node, "r").id()).await.unwrap();
+    assert_eq!(node.inspect().failing_work(1).await.total, 0);
+    finish(node).await;
+}
+
 /// Dead letters reject callers instead of being dropped, until they are retried or discarded.
 #[tokio::test(start_paused = true)]
 async fn no_dead_letter_is_dropped() {

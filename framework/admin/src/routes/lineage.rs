@@ -21,8 +21,8 @@ async fn lineage(State(context): State<Shared>) -> ApiResult<LineageStatus> {
     responses((status = OK, description = "The work is not paused", body = Done)))]
 async fn resume_work(State(context): State<Shared>, _: JsonBody<Reason>) -> ApiResult<Done> {
     done(match context.node()?.resume_work().await? {
-        true => "deliveries, reminders and schedules are resumed",
-        false => "deliveries, reminders and schedules were not paused",
+        true => "deliveries, calls, reminders and schedules are resumed",
+        false => "deliveries, calls, reminders and schedules were not paused",
     })
 }
 

@@ -83,7 +83,8 @@ fn completed(record: EventRecord) -> Option<CompletedRequest> {
 
 /// Returns the error for a command whose request id belongs to another request.
 pub(crate) fn reused_id(command: &str) -> AskError {
-    let (expected, found) = (format!("{command:?}"), "a request with other contents".to_owned());
+    let (expected, found) =
+        (format!("{command:?} with other fields"), "an earlier request".to_owned());
     AskError::RequestIdReused(CodecError::OtherReply { expected, found })
 }
 

@@ -84,7 +84,8 @@ impl<'a> Attempts<'a> {
         let is_spent = failure.work.rejections >= self.mailbox.kind.settings().delivery_attempts;
         drop(failures);
         if is_rejected && let Some(reason) = shard.failures.order(entity, self.key) {
-            return Err(short(format!("ended by an operator ({reason}): {error}")));
+            let reason = if reason.is_empty() { reason } else { format!(" ({reason})") };
+            return Err(short(format!("ended by an operator{reason}: {error}")));
         }
         if is_rejected && is_spent && !awaits_release {
             return Err(short(error));

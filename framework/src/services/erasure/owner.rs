@@ -108,6 +108,9 @@ async fn ready(service: &Erasures, shard: ShardId, max: usize) -> Result<Ready, 
     if unprepared.is_empty() || kinds.iter().filter(|it| it.evict_erased(&evict)).count() > 0 {
         return Ok(ready);
     }
+    if let Some(owned) = service.shared.shard(shard) {
+        owned.failures.lock().retain(|(entity, _), _| !erased.contains(entity));
+    }
     let inventory = Inventory::read(&service.shared).await?;
     for open in unprepared {
         let mut behind = service.shared.observed.readers.behind(&open.kind, shard, open.position);

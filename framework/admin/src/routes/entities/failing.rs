@@ -111,7 +111,10 @@ async fn end(
     let if_unknown = format!("the node that runs {id} has not registered its kind");
     match ending.map_err(|error| failed_change(id, error, user, if_unknown))? {
         Ending::Ended => {
-            let message = format!("{work} was abandoned, unless its last attempt succeeded");
+            let message = format!(
+                "{work} has ended: it was abandoned, unless its last attempt succeeded; `duractor \
+                 deliveries` lists abandoned deliveries"
+            );
             Ok(Json(WorkEnded { message }))
         }
         Ending::NotFound => Err(ErrorCode::NotFound.because(format!("{id} has no pending {work}"))),
