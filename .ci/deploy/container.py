@@ -16,7 +16,7 @@ PUBLISHED = "127.0.0.1"
 # Stand-ins for the base images. In the second, `cargo` only copies the prebuilt binaries.
 STAND_INS = {
     "haproxy:3.2": "USER haproxy",
-    "rust:1.95-bookworm": "COPY . /usr/bin/",
+    "rust:1.100-bookworm": "COPY . /usr/bin/",
 }
 CARGO = "#!/bin/sh\nexec install -D -t target/release /usr/bin/orders /usr/bin/duractor\n"
 

@@ -1,5 +1,5 @@
 # Build from the repository's root: docker build -f examples/deploy/Dockerfile -t orders .
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .
 # Pass `--build-arg DURACTOR_COMMIT=$(git rev-parse HEAD)` to have the status name the commit.

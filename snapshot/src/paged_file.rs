@@ -260,7 +260,7 @@ impl PagedFile {
 fn whole_blocks(offset: u64, bytes: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
     let first = (offset as usize).div_ceil(BLOCK);
     let skipped = (first * BLOCK - offset as usize).min(bytes.len());
-    bytes[skipped..].chunks_exact(BLOCK).enumerate().map(move |(n, block)| (first + n, block))
+    (first..).zip(bytes[skipped..].as_chunks::<BLOCK>().0.iter().map(|block| &block[..]))
 }
 
 /// A handle that lets redb and the store share one file.

@@ -125,7 +125,7 @@ impl MemoryBudget {
     /// Measures the memory if that is due. `now` is in milliseconds.
     pub(crate) fn sample(&self, now: u64, process: &dyn Offload) -> Option<Resize> {
         let is_due = |next| (now >= next).then_some(now + SAMPLE_INTERVAL_MS);
-        self.next_sample_ms.fetch_update(Relaxed, Relaxed, is_due).ok()?;
+        self.next_sample_ms.try_update(Relaxed, Relaxed, is_due).ok()?;
         let Memory { used, limit } = self.measure(process)?;
         let mut learned = self.learned.lock();
         let Learned { limit: last_limit, least_used, growth } = learned.get_or_insert_with(|| {
@@ -147,7 +147,7 @@ impl MemoryBudget {
 
         // More frequent measurements must not raise the capacity faster.
         let grow =
-            || self.next_grow_ms.fetch_update(Relaxed, Relaxed, is_due).ok().map(|_| Resize::Grow);
+            || self.next_grow_ms.try_update(Relaxed, Relaxed, is_due).ok().map(|_| Resize::Grow);
         growth.take_if(|_| share < SHRINK_ABOVE - 10 * STEP);
         if growth.is_none() && share >= SHRINK_ABOVE {
             tracing::warn!(used, limit, "memory is short; passivating entities early");

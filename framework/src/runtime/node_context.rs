@@ -473,7 +473,7 @@ impl NodeContext {
         let map = self.map.clone();
         AbortOnDrop::new(&spawn(Box::pin(async move {
             let mut tasks = Vec::new();
-            for shard in count.. {
+            for shard in count..=u16::MAX {
                 map.grown(shard).await;
                 tasks.push(start(ShardId(shard)));
             }

@@ -27,6 +27,6 @@ pub(super) fn event(entity: &EntityId) -> NewEvent {
 
 /// Returns the entity whose erasure a record announces, if it is a notice.
 pub(crate) fn entity(record: &EventRecord) -> Option<EntityId> {
-    let notice = Some(&record.event.payload).filter(|_| record.entity.kind() == KIND)?;
+    let notice = (record.entity.kind() == KIND).then_some(&record.event.payload)?;
     std::str::from_utf8(notice).ok()?.parse().ok()
 }

@@ -315,7 +315,7 @@ async fn planned_handoffs_a_split_and_a_shutdown_lose_no_tell() {
     from_client.tell(AppendAfterZero(u32::MAX)).unwrap();
     let mut told = Vec::new();
     let tell = async {
-        for n in 1.. {
+        for n in 1..1_000_000_000 {
             logs.iter().for_each(|log| log.tell(Append(n)).unwrap());
             from_client.tell(Append(n)).unwrap();
             told.push(n);

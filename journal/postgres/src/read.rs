@@ -138,7 +138,7 @@ async fn changes_under(
         let (of, last) = rows_after(&map, shard, from);
         changes.compacted =
             replicated::read(session, shard, database.is_compacted(of, from)).await?;
-        after = Some(last).filter(|_| of.label != shard);
+        after = (of.label != shard).then_some(last);
     }
     Ok(changes)
 }

@@ -150,7 +150,7 @@ fn text(contents: &[u8]) -> Option<Zeroizing<String>> {
     let text = Zeroizing::new(match contents {
         // Windows PowerShell writes UTF-16. A raw key can begin with these bytes too.
         [0xff, 0xfe, rest @ ..] if rest.len() > KEY_BYTES => {
-            let units = rest.chunks_exact(2).map(|pair| u16::from_le_bytes([pair[0], pair[1]]));
+            let units = rest.as_chunks().0.iter().copied().map(u16::from_le_bytes);
             char::decode_utf16(units).collect::<Result<String, _>>().ok()?
         }
         _ => std::str::from_utf8(contents).ok()?.trim_start_matches('\u{feff}').to_owned(),

@@ -48,7 +48,7 @@ impl SuspendMeter {
             let offset = lower_bound(read);
             let is_new = |known| (offset > known + NOISE_NS).then_some(offset);
             // Fails if there was no suspend after all, or if another thread has recorded it.
-            let _ = self.offset.fetch_update(SeqCst, SeqCst, is_new);
+            let _ = self.offset.try_update(SeqCst, SeqCst, is_new);
         }
         Duration::from_nanos(self.offset.load(SeqCst).abs_diff(self.origin))
     }

@@ -103,7 +103,7 @@ impl SharedShardMap {
         tokio::select! {
             biased;
             () = self.until_split(shard, known) => None,
-            output = work => Some(output).filter(|_| !self.was_split(shard, known)),
+            output = work => (!self.was_split(shard, known)).then_some(output),
         }
     }
 }

@@ -197,8 +197,8 @@ mod slow {
         assert_eq!(all.deposit(target, "copied").await, 5);
         assert_eq!(all.deposit(target, "after").await, 6);
 
-        for node in 0..3 {
-            all.servers[node].process.take().unwrap().kill().await.unwrap();
+        for server in &mut all.servers[..3] {
+            server.process.take().unwrap().kill().await.unwrap();
         }
         all.start(target, &(all.settings(TARGET, &[TARGET]) + follow)).await;
         all.until_ready(target).await;

@@ -125,7 +125,7 @@ fn shrinking_per_s(samples: &[Sample]) -> Option<f64> {
     let start = samples.first()?.at;
     let point = |it: &Sample| Some((it.at.duration_since(start).as_secs_f64(), it.disk?.0 as f64));
     let points: Vec<_> = samples.iter().filter_map(point).collect();
-    let half = Some(points.len() / 2).filter(|_| points.len() >= MIN_TREND)?;
+    let half = (points.len() >= MIN_TREND).then_some(points.len() / 2)?;
     let sum = |points: &[(f64, f64)]| points.iter().fold((0.0, 0.0), |a, b| (a.0 + b.0, a.1 + b.1));
     let (older, newer) = (sum(&points[..half]), sum(&points[points.len() - half..]));
     Some((older.1 - newer.1) / (newer.0 - older.0))

@@ -166,7 +166,7 @@ async fn cluster_that_stops_node_by_node_under_traffic_keeps_every_write() {
     let nodes = cluster(&site).await;
     let acknowledged = Mutex::new(Vec::new());
     let write = async |writer: usize| {
-        for number in 0.. {
+        for number in 0..u64::MAX {
             let key = format!("{writer}-{number}");
             match ask::<KEPT>(&nodes[2], &key, "text").await {
                 Ok(_) => acknowledged.lock().unwrap().push(key),

@@ -4,9 +4,8 @@ use std::mem;
 
 use proc_macro2::{Span, TokenStream};
 use syn::{
-    Attribute, Error, Field, FieldMutability, Fields, FieldsNamed, FnArg, Ident, ImplItemFn,
-    LitStr, Meta, Pat, PatType, Result, Signature, Type, Visibility, ext::IdentExt, parse_quote,
-    spanned::Spanned,
+    Attribute, Error, Field, Fields, FieldsNamed, FnArg, Ident, ImplItemFn, LitStr, Meta, Pat,
+    PatType, Result, Signature, Type, Visibility, ext::IdentExt, parse_quote, spanned::Spanned,
 };
 
 use super::{
@@ -192,7 +191,8 @@ impl Definition {
                 ident: Some(name_of(&input)?),
                 attrs: input.attrs,
                 vis: function.vis.clone(),
-                mutability: FieldMutability::None,
+                modifiers: Default::default(),
+                default: None,
                 colon_token: Some(input.colon_token),
                 ty: *input.ty,
             })
@@ -260,7 +260,7 @@ fn check_signature(function: &ImplItemFn) -> Result<()> {
         return Err(Error::new_spanned(generics, text));
     }
     if let Some(receiver) = signature.receiver()
-        && (receiver.reference.is_none() || receiver.mutability.is_some())
+        && !matches!(receiver.kind, syn::ReceiverKind::Reference(_, _, None))
     {
         let text = "all entities of the kind share `self`, so write `&self` or leave it out; to \
                     change an entity, return `Self::persist(event)` and change the state in `apply`";

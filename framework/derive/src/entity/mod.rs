@@ -26,7 +26,7 @@ pub(crate) fn expand(arguments: TokenStream, item: TokenStream) -> Result<TokenS
     let mut block: ItemImpl = syn::parse2(item).map_err(|error| {
         Error::new(error.span(), "put `#[entity]` on the `impl` block that has the commands")
     })?;
-    if let Some((_, name, _)) = &block.trait_ {
+    if let Some((name, _)) = &block.trait_ {
         let text = "`#[entity]` implements the traits; write `impl TheEntity { .. }`";
         return Err(Error::new_spanned(name, text));
     }

@@ -143,7 +143,7 @@ impl View {
     }
 
     fn tenant(&self) -> Option<&str> {
-        Some(self.tenant.as_str()).filter(|_| !self.tenant.is_default())
+        (!self.tenant.is_default()).then_some(self.tenant.as_str())
     }
 
     fn scan(&self, plan: &Plan, visit: &mut Visit<'_>) -> Result<()> {

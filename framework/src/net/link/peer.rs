@@ -412,10 +412,8 @@ impl Link {
     }
 
     fn take_credit(&self, bytes: &[u8]) -> bool {
-        for (credit, taken) in self.credit.iter().zip(bytes.chunks_exact(8)) {
-            if let Ok(taken) = taken.try_into() {
-                credit.ack(u64::from_le_bytes(taken));
-            }
+        for (credit, taken) in self.credit.iter().zip(bytes.as_chunks().0) {
+            credit.ack(u64::from_le_bytes(*taken));
         }
         bytes.len() == 24
     }

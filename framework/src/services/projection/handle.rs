@@ -218,7 +218,7 @@ impl Projections {
                 let Some(first) = records.first() else { continue };
                 letters.push(DeadLetter {
                     version: queue.reader.version,
-                    node: Some(queue.node).filter(|_| queue.reader.is_local),
+                    node: queue.reader.is_local.then_some(queue.node),
                     entity: first.entity.clone(),
                     seq: first.seq,
                     event: first.event.name.to_string(),

@@ -156,7 +156,7 @@ impl<'a> Session<'a> {
             self.queue_changed();
             return Ok(());
         }
-        let token = Some(self.worker.token()).filter(|_| !self.plan.reader.is_local);
+        let token = (!self.plan.reader.is_local).then_some(self.worker.token());
         let claim = Claim { token, may_park: self.may_park() };
         self.queue = ask_queue(self.shared, &self.queue_id()?, &claim).await?.ok_or(FENCED)?;
         // Every report from here on must keep the parked events from deletion.

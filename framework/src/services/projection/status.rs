@@ -109,7 +109,7 @@ impl ProjectionStatus {
             active.extend(answer.active.iter().filter(|it| it.0 == reader.name).map(|it| it.1));
             for (name, version, shard, report) in &answer.reports {
                 // A deposed owner may still report its worker.
-                let key = (*shard, Some(member.node).filter(|_| reader.is_local));
+                let key = (*shard, reader.is_local.then_some(member.node));
                 let is_newer = workers.get(&key).is_none_or(|it| it.1.token < report.token);
                 if (&**name, *version) == (reader.name, reader.version)
                     && report.has_started

@@ -407,7 +407,7 @@ impl Run<'_> {
                     }
                     session.read_due().await
                 }
-                () = at(Some(recheck_at).filter(|_| needs_recheck)) => {
+                () = at(needs_recheck.then_some(recheck_at)) => {
                     recheck_at = Instant::now() + RECHECK_INTERVAL;
                     if !session.is_in_step().await? {
                         return Ok(true);

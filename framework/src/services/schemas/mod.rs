@@ -78,7 +78,7 @@ impl Service for SchemaService {
             }
             // This is set only here.
             let _ = node.shared.shapes.set(recorder.catalog().clone());
-            self.recorder = Some(recorder).filter(|_| !node.quiet);
+            self.recorder = (!node.quiet).then_some(recorder);
             Ok(())
         })
     }

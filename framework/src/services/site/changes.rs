@@ -167,7 +167,6 @@ impl SiteRuntime {
     ///
     /// Unless the changes are `compacted`, a snapshot may include events that the source has not
     /// sent and may never send. Such deletions are returned instead.
-    #[must_use]
     pub fn apply(
         &self,
         (shard, epoch): (ShardId, Term),
@@ -230,7 +229,6 @@ impl SiteRuntime {
     }
 
     /// Checks that an entity can be recovered, if its kind is registered.
-    #[must_use]
     pub fn check_recovery<'a>(&'a self, entity: &'a EntityId) -> Pending<'a, ()> {
         Box::pin(async move {
             let Some(kind) = self.shared.registry(entity.kind()) else { return Ok(()) };

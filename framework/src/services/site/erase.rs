@@ -9,7 +9,6 @@ use crate::services::erasure::elsewhere;
 impl SiteRuntime {
     /// Returns why the nodes may still have one of these entities of a shard that this node owns.
     /// With `commit`, first commits the erasures that are missing.
-    #[must_use]
     pub fn unpurged(
         &self,
         shard: ShardId,
@@ -21,13 +20,11 @@ impl SiteRuntime {
 
     /// Returns how far the nodes must purge shard 0 for everything that was
     /// [trimmed](Self::trim) so far, and how far all of them have.
-    #[must_use]
     pub fn purge_progress(&self) -> Pending<'_, (Seq, Seq)> {
         Box::pin(async { self.erasures()?.purge_progress(ShardId(0)).await })
     }
 
     /// Calls [`BackupHooks::erase`](crate::BackupHooks::erase), if the node has an archiver.
-    #[must_use]
     pub fn erase_backups(&self, erasures: Vec<Erasure>) -> BoxFuture<'_, Result<(), String>> {
         elsewhere::erase_backups(&self.shared, erasures).boxed()
     }

@@ -40,7 +40,6 @@ impl SiteRuntime {
     /// # Errors
     ///
     /// Fails with the first error of [`merge_each`](Self::merge_each).
-    #[must_use]
     pub fn merge(&self, records: Vec<EventRecord>) -> Pending<'_, ()> {
         Box::pin(async move {
             self.merge_each(records).await.pop_first().map_or(Ok(()), |(_, error)| Err(error))

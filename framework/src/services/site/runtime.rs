@@ -128,7 +128,6 @@ impl SiteRuntime {
     }
 
     /// Waits until the node is known to own a shard, and returns the epoch.
-    #[must_use]
     pub fn confirm(&self, shard: ShardId) -> Pending<'_, Term> {
         Box::pin(async move {
             self.shared.confirm(shard).await?;
@@ -166,7 +165,6 @@ impl SiteRuntime {
     }
 
     /// Lets the node act in its role if the owner of shard 0 does.
-    #[must_use]
     pub fn end_asking_with_leader(&self, limit: Duration) -> Pending<'_, ()> {
         Box::pin(async move {
             if self.send(ShardId(0), Some(Bytes::new()), limit).await?.0 == 0 {
@@ -178,13 +176,11 @@ impl SiteRuntime {
     }
 
     /// Reads the record from the node's replica.
-    #[must_use]
     pub fn refresh(&self) -> Pending<'_, ()> {
         Box::pin(async { role::refresh(&self.shared).await.map_err(AskError::journal) })
     }
 
     /// Like [`refresh`](Self::refresh), but sees every change that was committed before the call.
-    #[must_use]
     pub fn read_role(&self) -> Pending<'_, ()> {
         Box::pin(async { role::read(&self.shared).await.map_err(AskError::journal) })
     }
@@ -196,7 +192,6 @@ impl SiteRuntime {
     }
 
     /// Waits until the current role is in effect in every shard. Returns the highest writer epoch.
-    #[must_use]
     pub fn enforce_role(&self, limit: Duration) -> Pending<'_, u64> {
         Box::pin(async move {
             loop {
@@ -211,7 +206,6 @@ impl SiteRuntime {
     }
 
     /// Sends a request that is safe to repeat to the hooks of a shard's owner.
-    #[must_use]
     pub fn ask(&self, shard: ShardId, request: Bytes, limit: Duration) -> Pending<'_, Bytes> {
         Box::pin(async move { Ok(self.send(shard, Some(request), limit).await?.1) })
     }
@@ -243,7 +237,6 @@ impl SiteRuntime {
     }
 
     /// Deletes a stream's events up to `to`. With `purge`, every node also removes them from its files.
-    #[must_use]
     pub fn trim(&self, stream: SiteStream, to: Seq, purge: bool) -> Pending<'_, ()> {
         Box::pin(async move {
             let entity = self.stream(stream)?;
@@ -253,7 +246,6 @@ impl SiteRuntime {
     }
 
     /// Deletes the events up to `to` of an entity in shard 0 that needs no snapshot.
-    #[must_use]
     pub fn trim_entity(&self, entity: EntityId, to: Seq) -> Pending<'_, ()> {
         Box::pin(async move {
             let timestamp = self.shared.env.clock.now();
@@ -271,13 +263,11 @@ impl SiteRuntime {
     }
 
     /// Returns the cluster's recorded shapes.
-    #[must_use]
     pub fn shapes(&self) -> Pending<'_, Vec<Bytes>> {
         schemas::store::read(self.shared.system_streams()).boxed()
     }
 
     /// Returns how many shapes the cluster has recorded.
-    #[must_use]
     pub fn shape_count(&self) -> Pending<'_, u64> {
         Box::pin(async {
             let entity = schemas::store::entity(self.shared.map.initial())?;
@@ -293,13 +283,11 @@ impl SiteRuntime {
     }
 
     /// Records another site's [`shapes`](Self::shapes), or returns why they conflict with these.
-    #[must_use]
     pub fn adopt_shapes(&self, shapes: Vec<Bytes>) -> Pending<'_, Option<String>> {
         Box::pin(async move { schemas::copied::adopt(&self.shared, &shapes).await })
     }
 
     /// Formats the records of application entities as the lines of an export.
-    #[must_use]
     pub fn export(&self, records: Chunks<Vec<EventRecord>>) -> Pending<'_, Chunks<Bytes>> {
         export::export_records(&self.shared, records).boxed()
     }

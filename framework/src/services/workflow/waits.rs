@@ -246,7 +246,7 @@ impl Waits {
         }
         let mut groups = BTreeMap::<_, Vec<_>>::new();
         for (id, wait) in self.all.range(since + 1..).filter(|(_, wait)| wait.waker.is_some()) {
-            let source = Some(wait.goal.source).filter(|_| wait.step().is_none());
+            let source = wait.step().is_none().then_some(wait.goal.source);
             groups.entry((source, wait.likeness, wait.site)).or_default().push((*id, wait.address));
         }
         groups.into_values().filter(|group| group.len() > 1).collect()

@@ -148,9 +148,9 @@ impl Packer {
         self.tail.extend_from_slice(first);
         if self.tail.len() == BLOCK_BYTES {
             let full = std::mem::take(&mut self.tail);
-            let blocks = rest.chunks_exact(BLOCK_BYTES);
-            self.tail = blocks.remainder().to_vec();
-            self.encode([&full[..]].into_iter().chain(blocks));
+            let (blocks, tail) = rest.as_chunks::<BLOCK_BYTES>();
+            self.tail = tail.to_vec();
+            self.encode([&full[..]].into_iter().chain(blocks.iter().map(|it| &it[..])));
         }
         self.flush(file)
     }

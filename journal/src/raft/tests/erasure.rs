@@ -73,9 +73,9 @@ async fn replicas_agree_whenever_each_of_them_purges() {
     assert!(digests.iter().all(|digest| *digest == digests[0]), "{digests:?}");
 
     // The rejected writes have put the key into a segment again.
-    for n in 0..3 {
+    for (n, disk) in cluster.disks.iter().enumerate() {
         purge(n).await;
-        assert_eq!(traces(&cluster.disks[n]), [""; 0]);
+        assert_eq!(traces(disk), [""; 0]);
     }
     cluster.end().await;
 }

@@ -13,7 +13,7 @@ use std::{
 
 use duractor_journal::env::Offload;
 use futures_util::future::BoxFuture;
-use generator::{Generator, Gn};
+use generator::{Gn, StaticGenerator};
 use parking_lot::Mutex;
 
 /// 2 MiB, as for a real thread.
@@ -22,7 +22,7 @@ const STACK_WORDS: usize = 1 << 18;
 type Job = Box<dyn FnOnce() + Send>;
 /// What a job waits for, or `None` once it has ended.
 type Awaited = Option<BoxFuture<'static, ()>>;
-type Stack = Generator<'static, Killed, Awaited>;
+type Stack = StaticGenerator<Killed, Awaited>;
 
 /// Tells a blocked job that its process has ended. The job then unwinds.
 struct Killed;
@@ -65,10 +65,8 @@ impl Threads {
                 stack.init_code(run);
                 stack
             }
-            None => Gn::new_opt(STACK_WORDS, run),
+            None => Gn::new_coroutine(STACK_WORDS, run),
         };
-        // Any local data makes the stack a coroutine, which can yield without a scope.
-        stack.set_local_data(std::ptr::dangling_mut());
         let Some(mut awaited) = resume(&mut stack, None) else {
             self.idle.lock().push(stack);
             return None;

@@ -66,7 +66,7 @@ struct Load {
 /// Places orders on one node forever.
 async fn write(address: SocketAddr, (at, writer): (usize, usize), load: Arc<Mutex<Load>>) {
     let url = format!("http://{address}/orders");
-    for n in 0.. {
+    for n in 0..u64::MAX {
         let (key, step) = (format!("c{at}-{writer}-{n}"), load.lock().unwrap().step);
         let line = json!({ "sku": "tea", "quantity": 1, "unit_cents": 100 });
         let order = json!({ "customer": key, "lines": [line] });

@@ -33,7 +33,7 @@ pub(crate) async fn start_gathered(
     groups: &GroupArgs,
 ) -> Result<Arc<Cluster>> {
     let mut setup = setup(dir, nodes, groups)?;
-    setup.timing = Some(STEADY_MS).filter(|_| !groups.default_timing);
+    setup.timing = (!groups.default_timing).then_some(STEADY_MS);
     let cluster = start_with(run, setup).await?;
     cluster.gather(LEADER, GATHER_TIMEOUT).await?;
     Ok(cluster)

@@ -102,7 +102,7 @@ impl Host {
                     let again = Some(format!("{id}-again"));
                     transfer(entities, number, parts.clone(), again, timeout).await?;
                 }
-                let id = Some(id).filter(|_| named);
+                let id = named.then_some(id);
                 serde_json::to_value(transfer(entities, number, parts, id, timeout).await?)?
             }
             Order::Look { purses, timeout_ms } => {
