@@ -75,7 +75,7 @@ handler!(Order, Cancel, |_, Cancel(plan), _| {
 
 impl Handle<Finished<Charge>> for Order {
     fn handle(&self, _: &Vec<Outcome>, done: Finished<Charge>, _: &Context) -> Effect<Self, ()> {
-        let left = self.0.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |it| it.checked_sub(1));
+        let left = self.0.try_update(Ordering::SeqCst, Ordering::SeqCst, |it| it.checked_sub(1));
         assert!(left.is_err(), "a bug in the handler");
         Self::persist(Ended(done.result)).no_reply()
     }

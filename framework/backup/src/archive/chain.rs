@@ -12,10 +12,10 @@ use super::{
     status::Activity,
 };
 use crate::{
-    error::{BackupError, Result, show},
+    error::{BackupError, Result},
     format::{
         erasures::Erasures,
-        manifest::{Full, Head, Manifest, Mark, Point, Retired},
+        manifest::{CLOCK_STEP, Full, Head, Manifest, Point, Retired},
         names,
     },
     location::Latest,
@@ -109,7 +109,9 @@ impl<'a> Chain<'a> {
             }
             return Err(diverged(self.last.time()));
         }
-        let (points, confirmed) = self.points(cuts);
+        let newest = self.last.ranges.last().map(|range| range.last.time).unwrap_or_default();
+        let newest = newest.max(self.last.time());
+        let (points, mut confirmed) = points_of(&cuts, newest);
         let unlist = session.work().unlist.clone();
         let is_settled = self.compacted_at.is_none_or(|at| at < began);
         let (is_first, copied, has_news) = {
@@ -122,6 +124,10 @@ impl<'a> Chain<'a> {
         let improves = is_settled && (copied.is_some() || (has_full && !self.last.restorable));
         let work_paused = session.context.node.is_work_paused();
         let has_news = has_news || work_paused != self.last.work_paused;
+        let step = self.last.before_step(cuts[0].point.time).filter(|_| has_full && is_settled);
+        // A step forward must leave a gap, by which a step back is recognized.
+        let has_stepped = points[0].time.since(newest) > session.context.max_gap() + CLOCK_STEP;
+        let has_news = has_news || has_stepped || step.is_some();
         let is_idle = points.iter().all(|point| point.positions == self.last.positions());
         if is_idle && !(is_first || improves || has_news || self.last.hides_events) {
             self.last.confirm(confirmed);
@@ -154,10 +160,22 @@ impl<'a> Chain<'a> {
             session.context.change(|state| state.cut_wanted = true);
         }
         let is_exact = is_settled && !next.compacted;
-        let completed = copied.filter(|_| is_exact).map(|full| self.complete(full, &mut next));
+        let step = step.filter(|_| is_exact);
+        if let Some(end) = step {
+            (next.points, confirmed) = points_of(&cuts, end.time);
+        }
+        let completed = copied.filter(|_| is_exact).and_then(|full| {
+            next.list_full(full);
+            next.fulls.last().cloned()
+        });
         next.restorable = is_exact && (has_full || completed.is_some());
         let settings = &session.context.settings;
-        if next.restorable {
+        if let Some(end) = step {
+            tracing::warn!("unlisting the restore points that were taken while a clock was ahead");
+            next.undo_step(end);
+            let now = Some(confirmed);
+            session.context.change(|state| state.full_wanted = state.full_wanted.min(now));
+        } else if next.restorable {
             next.extend_ranges(session.context.max_gap());
         }
         if let Some((dir, intact)) = &unlist {
@@ -192,28 +210,6 @@ impl<'a> Chain<'a> {
             tracing::info!(name, bytes, events, "the full backup is complete");
         }
         Ok(())
-    }
-
-    /// Returns the distinct points of cuts with increasing times, and the time of the last cut.
-    fn points(&self, cuts: Vec<Cut>) -> (Vec<Point>, Timestamp) {
-        let confirmed = self.last.ranges.last().map(|range| range.last.time).unwrap_or_default();
-        let mut points = Vec::<Point>::new();
-        let mut time = confirmed.max(self.last.time());
-        for Cut { point, .. } in cuts {
-            time = point.time.max(Timestamp(time.0 + 1));
-            if points.last().is_none_or(|last| last.positions != point.positions) {
-                points.push(Point { time, ..point });
-            }
-        }
-        (points, time)
-    }
-
-    /// Lists a copied full backup in the manifest whose first point completes it.
-    fn complete(&self, mut full: Full, next: &mut Manifest) -> Full {
-        full.first = Mark { manifest: next.number, time: next.points[0].time };
-        full.name = show(full.first.time).replace(['-', ':'], "");
-        next.fulls.push(full.clone());
-        full
     }
 
     async fn store_erasures(&mut self, next: &mut Manifest, always: bool) -> Result<()> {
@@ -256,4 +252,16 @@ impl<'a> Chain<'a> {
         }
         Ok(())
     }
+}
+
+/// Returns the distinct points of cuts with times that increase from `time`, and that of the last cut.
+fn points_of(cuts: &[Cut], mut time: Timestamp) -> (Vec<Point>, Timestamp) {
+    let mut points = Vec::<Point>::new();
+    for Cut { point, .. } in cuts {
+        time = point.time.max(Timestamp(time.0 + 1));
+        if points.last().is_none_or(|last| last.positions != point.positions) {
+            points.push(Point { time, positions: point.positions.clone() });
+        }
+    }
+    (points, time)
 }

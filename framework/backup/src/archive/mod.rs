@@ -132,13 +132,14 @@ impl Backup {
     /// Returns [`BackupError::Unavailable`] if no leader responds, or the archiver keeps reporting a
     /// problem and makes no progress for 20 seconds. The backup is still taken when the problem ends.
     pub async fn create(&self) -> Result<FullBackup, BackupError> {
-        let mut since = None;
+        let mut since = None::<Timestamp>;
         let mut healthy = Instant::now();
         let mut progress = None;
         loop {
             let BackupStatus { now, mut catalog, problems, running, .. } =
                 self.request_full(since).await?;
-            let since = *since.get_or_insert(now);
+            // The archiver's time falls once a clock that was ahead is corrected.
+            let since = *since.insert(since.map_or(now, |since| now.min(since)));
             if let Some(full) = catalog.fulls.pop().filter(|full| full.time >= since) {
                 return Ok(full);
             }
@@ -179,11 +180,12 @@ impl Backup {
     ///
     /// The same as [`status`](Self::status).
     pub async fn flush(&self) -> Result<Timestamp, BackupError> {
-        let since = self.status().await?.now;
+        let mut since = self.status().await?.now;
         sleep(Duration::from_millis(2)).await;
         self.request(Request::Cut).await?;
         loop {
             let status = self.status().await?;
+            since = since.min(status.now);
             if let Some(newest) = status.catalog.newest().filter(|newest| *newest >= since) {
                 return Ok(newest);
             }

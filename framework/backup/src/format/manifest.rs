@@ -6,8 +6,12 @@ use std::{ops::RangeInclusive, time::Duration};
 use duractor_journal::{Position, Seq, ShardMap, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use crate::error::show;
+
 /// The most ranges that a manifest lists. Beyond it, the shortest one is dropped.
 const MAX_RANGES: usize = 512;
+/// The difference between two times beyond which a clock has stepped, rather than drifted.
+pub(crate) const CLOCK_STEP: Duration = Duration::from_secs(60);
 
 /// A consistent cut: one position per shard, and the time at which they were current.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -250,6 +254,36 @@ impl Manifest {
         }
     }
 
+    /// Returns the end of the last range before `now`, if all later points are far ahead of `now`.
+    ///
+    /// A clock that has stepped forward and back stamped those, because its first step has left the
+    /// gap in which `now` lies. A clock that is merely behind is almost never in a gap.
+    pub(crate) fn before_step(&self, now: Timestamp) -> Option<Mark> {
+        let past = self.ranges.partition_point(|range| range.last.time <= now);
+        let next = self.ranges.get(past).map_or(self.time(), |range| range.first.time);
+        self.ranges[..past].last().map(|range| range.last).filter(|_| next.since(now) > CLOCK_STEP)
+    }
+
+    /// Unlists the points after `end`, whose times are wrong, and begins a range with this manifest's
+    /// own. They must be restorable.
+    pub(crate) fn undo_step(&mut self, end: Mark) {
+        self.ranges.retain(|range| range.last.manifest <= end.manifest);
+        let earlier = self.fulls.partition_point(|full| full.first.manifest <= end.manifest);
+        if let Some(mut full) = self.fulls.split_off(earlier).pop() {
+            full.cut = full.cut.min(Some(end.time));
+            self.list_full(full);
+        }
+        self.extend_ranges(Duration::ZERO);
+    }
+
+    /// Lists a full backup that this manifest's first point completes.
+    pub(crate) fn list_full(&mut self, mut full: Full) {
+        full.first = Mark { manifest: self.number, time: self.points[0].time };
+        full.name = show(full.first.time).replace(['-', ':'], "");
+        full.cut = full.cut.min(Some(full.first.time));
+        self.fulls.push(full);
+    }
+
     /// Adds the points to the ranges. They begin a new range after a gap longer than `max_gap`.
     pub(crate) fn extend_ranges(&mut self, max_gap: Duration) {
         let Some(first) = self.points.first() else { return };
@@ -337,6 +371,16 @@ mod tests {
             left.unlist(dir, intact.map(mark));
             let listed = left.ranges.iter().map(|it| (it.first.manifest, it.last.manifest));
             assert_eq!((listed.collect::<Vec<_>>(), left.needed_with(0)), (ranges, needed));
+        }
+    }
+
+    #[test]
+    fn only_a_time_in_a_gap_shows_that_later_ones_are_wrong() {
+        let mut all = catalog();
+        all.ranges[1].first.time = Timestamp(100_000);
+        all.ranges[1].last.time = Timestamp(200_000);
+        for (now, end) in [(5, None), (20, None), (26, Some(25)), (50_000, None), (110_000, None)] {
+            assert_eq!(all.before_step(Timestamp(now)), end.map(mark), "{now}");
         }
     }
 

@@ -4,9 +4,12 @@
 
 use std::{panic::resume_unwind, sync::atomic::Ordering::Relaxed};
 
-use super::super::{
-    entities::{ASK_TIMEOUT, DIARIES, IMPORTED, SECRET},
-    prelude::*,
+use super::{
+    super::{
+        entities::{ASK_TIMEOUT, DIARIES, IMPORTED, SECRET},
+        prelude::*,
+    },
+    restoring::ask_archiver,
 };
 
 const TILLS: u64 = 2;
@@ -232,7 +235,8 @@ async fn retry_late(swarm: &Swarm, rng: &mut Rng) -> Checked {
     };
     let set_skew =
         |ms| world.ids().into_iter().for_each(|id| world.place(id).sim().set_skew_ms(ms));
-    if swarm.run.injects(Fault::ClockStep, 0.5, rng) {
+    let steps = swarm.run.injects(Fault::ClockStep, 0.5, rng);
+    if steps {
         set_skew(STEP_MS);
         // A write takes a snapshot, which would make an early expiry permanent.
         send(client.number(), false).await?;
@@ -244,7 +248,16 @@ async fn retry_late(swarm: &Swarm, rng: &mut Rng) -> Checked {
         world.halt();
         world.resume().await?;
     }
-    repeat().await
+    repeat().await?;
+    if steps && world.bucket().is_some() {
+        let is_true = async || {
+            let status = ask_archiver(&world, async |it| it.status().await).await?;
+            let limit = Timestamp(swarm.run.now().0 + 60_000);
+            if status.now < limit { Ok(()) } else { Err(format!("{status:?}")) }
+        };
+        world.eventually("restore points with true times", is_true).await?;
+    }
+    Ok(())
 }
 
 impl Requests {
