@@ -262,7 +262,7 @@ impl Service {
             let mut rng = Rng::new(Env::production().entropy.next_u64());
             tasks.spawn(async move {
                 let began = Instant::now();
-                for number in 0..u64::MAX {
+                for number in 0..usize::MAX {
                     let Arrivals::PerSecond(rate) = load.arrivals else {
                         this.call(&whole, &load, (task, Instant::now()), &mut rng).await;
                         continue;
