@@ -20,7 +20,7 @@ use super::{
     stored::{Feed, Progress, TRIM_EVERY},
     wire::{Frame, OwnerRequest, ShardFrame, decode, encode},
 };
-use crate::format::data::Data;
+use crate::format::{data::Data, manifest::CLOCK_STEP};
 
 /// The names of the inbox's events. A frame is a `begin`, any number of `part`s and an empty `end`
 /// or `cut`, whose timestamp is that of the cut. A crash can leave a frame without its end.
@@ -126,6 +126,10 @@ impl<'a> Inbox<'a> {
         let mut chunks = context.node.journal().replay(&entity, ReplayRange::from(applied.next()));
         while let Some(chunk) = chunks.try_next().await? {
             for record in chunk.iter().filter(|it| &*it.event.name == CUT) {
+                // A clock that was ahead has stamped this cut. It is applied with a later one.
+                if record.timestamp.since(context.now()) > CLOCK_STEP {
+                    continue;
+                }
                 if context.now().since(record.timestamp) < delay {
                     return Ok(due);
                 }
