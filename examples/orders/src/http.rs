@@ -131,8 +131,10 @@ impl Target {
     }
 
     async fn read(&self) -> Result<Order, ApiError> {
+        // With a request id, the order would have to store that it was missing.
+        let ask = self.order.ask(Read).metadata(self.key.metadata.clone());
         // There are two kinds of failure: a framework error, and a rejection by the order.
-        Ok(self.ask(Read)?.await??)
+        Ok(ask.timeout(COMMAND_TIMEOUT).await??)
     }
 
     /// Changes the order, and responds with it and with a token for reading the change.
