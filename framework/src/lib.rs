@@ -62,7 +62,7 @@
 //! | send a command from outside the cluster | [`Client`] | [`client`] |
 //! | handle an entity's own error | [`CommandError`] | |
 //! | decide whether to retry a failed command | [`AskError::commit_status`], [`AskError::is_transient`] | |
-//! | attach a correlation id or a trace context | [`Metadata`], [`Tracer`] | [`entities`] |
+//! | attach a correlation id or a trace context | [`Metadata`], [`Tracer`](entities::Tracer) | [`entities`] |
 //! | change several entities atomically | [`Node::transaction`] | [`transaction`] |
 //! | keep the entities of different customers apart | [`Node::tenant`] | [`tenant`] |
 //! | check that simulation tests reach a rare code path | [`sometimes!`] | |
@@ -76,7 +76,7 @@
 //! | write a long process as an async function | [`NodeBuilder::workflow`] | [`workflow`] |
 //! | keep values by key, without events | [`Store`](store::Store) | [`store`] |
 //! | follow one entity as it changes | [`EntityRef::watch`] | [`watch`] |
-//! | list entities, or read stored events and past states | [`Node::keys`], [`EventQuery`] | [`query`] |
+//! | list entities, or read stored events and past states | [`Node::keys`], [`EventQuery`](query::EventQuery) | [`query`] |
 //! | build a read model | [`NodeBuilder::projection`] | [`projection`] |
 //! | read commands from a broker, or publish events to one | [`NodeBuilder::source`] | [`broker`] |
 //! | run one task, or a fixed number, across the cluster | [`NodeBuilder::singleton`], [`NodeBuilder::workers`] | [`coordination`] |
@@ -258,7 +258,11 @@ pub mod query {
 /// Checks that a release can still read the events, commands and states of earlier ones.
 pub mod schema {
     pub use crate::{
-        codec::{catalog::SchemaConflict, shape::render::RenderError},
+        codec::{
+            catalog::{SchemaConflict, UnstorableType},
+            shape::render::RenderError,
+            stored_name::StoredName,
+        },
         entity::golden::{golden, golden_command, golden_reply, golden_state},
         services::schemas::{SchemaFile, SchemaFileError, StoredSchemas},
     };
@@ -306,10 +310,10 @@ pub mod __private {
         command::ReplyUpcasts,
         declare::CommandLayout,
         digest::{Canonical, Failed},
-        event::upcast,
+        event::{decode_newer, upcast},
         shape::layout::{Field, Fields, Layout, Style},
         unknown,
-        variants::MaybeDebug,
+        variants::{MaybeDebug, is_same},
     };
     pub use crate::entity::{
         command_set::Chain,
@@ -324,8 +328,9 @@ pub mod __private {
         convert::From,
         fmt::Debug,
         option::Option::{self, Some},
-        primitive::{str, u8, u16},
+        primitive::{bool, str, u8, u16},
         result::Result::{self, Err, Ok},
+        sync::LazyLock,
         vec::Vec,
     };
 

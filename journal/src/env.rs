@@ -73,6 +73,12 @@ pub trait Offload: Send + Sync + 'static {
         let _ = time;
     }
 
+    /// Returns a hash of the running program, which tells its releases apart. May block. The default
+    /// is `None`, with which a node does not compare its snapshots with a replay.
+    fn program(&self) -> Option<u64> {
+        None
+    }
+
     /// Returns the memory of the process in which the work runs. Must not block. The default is
     /// `None`, with which a node has no memory limit.
     fn memory(&self) -> Option<Memory> {
@@ -178,6 +184,15 @@ impl Offload for Threads {
     #[allow(clippy::disallowed_methods, reason = "this is the production `Offload`")]
     fn pause(&self, time: Duration) {
         std::thread::sleep(time);
+    }
+
+    fn program(&self) -> Option<u64> {
+        static HASH: std::sync::LazyLock<Option<u64>> = std::sync::LazyLock::new(|| {
+            let mut hasher = xxhash_rust::xxh3::Xxh3::new();
+            let mut file = std::fs::File::open(std::env::current_exe().ok()?).ok()?;
+            std::io::copy(&mut file, &mut hasher).ok().map(|_| hasher.digest())
+        });
+        *HASH
     }
 
     fn memory(&self) -> Option<Memory> {

@@ -295,6 +295,11 @@ enum ApiCommand {
         #[command(subcommand)]
         command: Option<EntitiesCommand>,
     },
+    /// Check whether an earlier release of the application can read the stored data
+    RollbackCheck {
+        /// That release's schema file, such as schemas.jsonl
+        file: std::path::PathBuf,
+    },
     /// List the tenants, or erase one
     #[command(alias = "tenant")]
     Tenants {
@@ -456,6 +461,7 @@ impl ApiCommand {
             Self::LogLevel { filter, node, why } => remote.log_level(filter, node, why).await,
             Self::Entities { command } => remote.entities(command).await,
             Self::Tenants { command } => remote.tenants(command).await,
+            Self::RollbackCheck { file } => remote.check_rollback(&file).await,
             Self::Erasures { limit } => remote.erasures(limit).await,
             Self::Projections { command } => remote.projections(command).await,
             Self::Sources { command } => remote.sources(command).await,

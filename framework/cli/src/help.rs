@@ -10,7 +10,7 @@ const GROUPS: [(&str, &str); 10] = [
         "Diagnose and recover",
         "doctor log-level scrub support-bundle verify dump skip-absent-voters force-new-cluster",
     ),
-    ("Maintain nodes", "drain drain-status decommission resume remove confirm-move"),
+    ("Maintain nodes", "drain drain-status decommission resume remove confirm-move rollback-check"),
     ("Place shards", "transfer rebalance replication split"),
     ("Inspect and manage data", "entities query projections sources tenants erasures quarantine"),
     ("Inspect pending work", "deliveries calls workflows locks singletons schedules transactions"),

@@ -16,6 +16,7 @@ pub(crate) enum Place {
     Method,
     PayloadStruct,
     Field,
+    EventField,
     PayloadField,
 }
 
@@ -33,6 +34,7 @@ impl Place {
             }
             Place::PayloadStruct => &[],
             Place::Field => &["rename", "since", "default"],
+            Place::EventField => &["rename", "since", "default", "ignorable"],
             Place::PayloadField => &["rename"],
         }
     }
@@ -45,7 +47,7 @@ impl Place {
             Place::CommandStruct => "a command",
             Place::Method => "a method",
             Place::PayloadStruct => "the payload of an old version",
-            Place::Field => "a field",
+            Place::Field | Place::EventField => "a field",
             Place::PayloadField => "a field of an old version",
         }
     }
@@ -58,7 +60,7 @@ impl Place {
             }
             (Place::EventVariant, "retired") => "put it on the enum".into(),
             (Place::Method, "reply") => "remove it, because the method returns the reply".into(),
-            (Place::Field | Place::PayloadField, "name") => {
+            (Place::Field | Place::EventField | Place::PayloadField, "name") => {
                 "to keep a field's stored name, write `rename = \"...\"`".into()
             }
             (Place::PayloadStruct, _) => {
@@ -68,6 +70,7 @@ impl Place {
             (Place::PayloadField, "since" | "default") => {
                 "each old version has its own struct, with only the fields of that version".into()
             }
+            (_, "ignorable") => "put it on a new field of an event".into(),
             (_, "since" | "default") => "put it on the new field".into(),
             (_, "rename") => "to keep the stored name, write `name = \"...\"`".into(),
             _ => {
@@ -98,6 +101,7 @@ pub(crate) struct Attrs {
     pub(crate) rename: Option<LitStr>,
     pub(crate) since: Option<LitInt>,
     pub(crate) default: Option<Expr>,
+    pub(crate) ignorable: Option<Span>,
     pub(crate) version: Option<LitInt>,
     pub(crate) oldest: Option<LitInt>,
     pub(crate) upcast: Option<Vec<Old>>,
@@ -132,6 +136,9 @@ impl Attrs {
             "rename" => once(&mut self.rename, meta, |meta| text(meta.value()?)),
             "since" => once(&mut self.since, meta, |meta| number(meta.value()?)),
             "default" => once(&mut self.default, meta, |meta| meta.value()?.parse()),
+            "ignorable" => {
+                once(&mut self.ignorable, meta, |meta| Ok(syn::spanned::Spanned::span(&meta.path)))
+            }
             "version" => once(&mut self.version, meta, |meta| number(meta.value()?)),
             "oldest" => once(&mut self.oldest, meta, |meta| number(meta.value()?)),
             "reply" => once(&mut self.reply, meta, |meta| meta.value()?.parse()),

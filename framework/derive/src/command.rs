@@ -51,6 +51,24 @@ pub(crate) fn implement(
     let History { name, newest, .. } = &history;
     let pattern = fields.pattern(&constructor);
     let encode = fields.encode();
+    // An earlier version would get an earlier type of reply.
+    let oldest = fields.encode_oldest(history.first.max(reply_version));
+    let encode_oldest = oldest.map(|(versions, encode)| {
+        quote! {
+                fn encode_oldest(&self) -> ::duractor::__private::Result<
+                    (::duractor::__private::u16, ::duractor::__private::Bytes),
+                    ::duractor::codec::CodecError,
+                > {
+                    let #pattern = self;
+                    #versions
+                    let __payload = ::duractor::__private::Encoder::command(#name, &|__out| {
+                        #encode
+                        ::duractor::__private::Ok(())
+                    })?;
+                    ::duractor::__private::Ok((__version, __payload))
+                }
+        }
+    });
     let canonical = fields.canonical();
     let layouts = history.layouts(Some(fields.describe()));
     let decode = fields.decode(&constructor);
@@ -87,7 +105,17 @@ pub(crate) fn implement(
                 ::duractor::__private::Ok(())
             }
 
+            #encode_oldest
+
             #reply_upcasts
+
+            fn has_json_reply() -> ::duractor::__private::bool {
+                static HAS_JSON: ::duractor::__private::LazyLock<::duractor::__private::bool> =
+                    ::duractor::__private::LazyLock::new(|| {
+                        ::duractor::Shape::of::<<#ident as ::duractor::Command>::Reply>().has_json()
+                    });
+                *HAS_JSON
+            }
 
             fn debug_reply(__reply: &Self::Reply) -> &dyn ::duractor::__private::Debug {
                 ::duractor::__private::MaybeDebug(__reply).debug()

@@ -58,7 +58,7 @@ fn live(
     fields: &syn::Fields,
     mut attrs: Attrs,
 ) -> Result<Live> {
-    let fields = Fields::parse(fields, PATHS, Place::Field)?;
+    let fields = Fields::parse(fields, PATHS, Place::EventField)?;
     let history = History::of(ident, &mut attrs, &fields.since())?;
     Ok(Live { constructor, fields, history })
 }
@@ -110,6 +110,7 @@ fn implement(ident: &Ident, live: &[Live], retired: &[History]) -> TokenStream {
             }
         }
     });
+    let encode_oldest = encode_oldest(live);
     let layouts = live.iter().flat_map(|live| live.history.layouts(Some(live.fields.describe())));
     let layouts = layouts.chain(retired.iter().flat_map(|history| history.layouts(None)));
     // An empty match is exhaustive for an enum without variants, but not for a reference to it.
@@ -140,6 +141,8 @@ fn implement(ident: &Ident, live: &[Live], retired: &[History]) -> TokenStream {
                 match #this { #(#encode),* }
             }
 
+            #encode_oldest
+
             fn decode(
                 __name: &::duractor::__private::str,
                 __version: ::duractor::__private::u16,
@@ -152,15 +155,40 @@ fn implement(ident: &Ident, live: &[Live], retired: &[History]) -> TokenStream {
                     #(#decode,)*
                     #(#decode_live,)*
                     #(#decode_retired,)*
-                    _ => ::duractor::__private::Err(::duractor::__private::unknown(
-                        <Self as ::duractor::Event>::schemas(),
-                        __name,
-                        __version,
-                    )),
+                    _ => ::duractor::__private::decode_newer(__name, __version, __payload),
                 }
             }
         }
     }
+}
+
+/// Generates `encode_oldest`, if any event has an added field.
+fn encode_oldest(live: &[Live]) -> Option<TokenStream> {
+    let arms = live.iter().filter_map(|Live { constructor, fields, history }| {
+        let (versions, encode) = fields.encode_oldest(history.first)?;
+        let (pattern, name) = (fields.pattern(constructor), &history.name);
+        Some(quote! {
+            #pattern => {
+                #versions
+                let mut __encoder = ::duractor::__private::Encoder::new(#name);
+                let __out = &mut __encoder;
+                #encode
+                (__version, __encoder.finish_for(__least)?)
+            }
+        })
+    });
+    let arms: Vec<_> = arms.collect();
+    (!arms.is_empty()).then(|| quote! {
+        fn encode_oldest(&self) -> ::duractor::__private::Result<
+            (::duractor::__private::u16, ::duractor::__private::Bytes),
+            ::duractor::codec::CodecError,
+        > {
+            ::duractor::__private::Ok(match self {
+                #(#arms)*
+                _ => (::duractor::Event::schema(self).version, ::duractor::Event::encode(self)?),
+            })
+        }
+    })
 }
 
 /// Generates the match arm for all versions that decode directly into the event's own fields.

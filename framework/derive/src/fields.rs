@@ -21,6 +21,8 @@ struct Field {
     since: Option<(u16, Span)>,
     /// The field's value in earlier versions.
     default: Option<Expr>,
+    /// Whether a release that does not know the field may read past it.
+    is_ignorable: bool,
 }
 
 /// The fields of one version, in storage order: named fields by stable name, unnamed fields by
@@ -39,7 +41,7 @@ impl Fields {
             .zip(fields)
             .enumerate()
             .map(|(position, (member, field))| {
-                let Attrs { rename, since, default, .. } =
+                let Attrs { rename, since, default, ignorable, .. } =
                     Attrs::parse(&field.attrs, paths, place)?;
                 let (stable, span) = match (&member, &rename) {
                     (Member::Unnamed(_), Some(rename)) => {
@@ -57,10 +59,16 @@ impl Fields {
                                 `since = n`";
                     return Err(Error::new_spanned(default, text));
                 }
+                if let (None, Some(span)) = (&since, ignorable) {
+                    let text =
+                        "`ignorable` applies to releases without this field; also add `since = n`";
+                    return Err(Error::new(span, text));
+                }
+                let is_ignorable = ignorable.is_some();
                 let since = since.map(|since| (value(Some(&since)), since.span()));
                 let variable = format_ident!("__field_{position}");
                 let ty = field.ty.clone();
-                Ok((Field { member, variable, stable, ty, since, default }, span))
+                Ok((Field { member, variable, stable, ty, since, default, is_ignorable }, span))
             })
             .collect::<Result<Vec<_>>>()?;
         reject_duplicates(&ordered)?;
@@ -103,15 +111,44 @@ impl Fields {
     /// Generates statements that write the variables bound by [`pattern`](Self::pattern) to
     /// `__out`, a mutable reference to an `Encoder`.
     pub(crate) fn encode(&self) -> TokenStream {
-        let fields = self.list.iter().map(|Field { variable, stable, ty, .. }| {
-            quote_spanned! {at(ty)=>
-                ::duractor::__private::Encoder::compared_field::<#ty>(
-                    __out, #stable, #variable,
-                    |__value| ::duractor::__private::MaybeDebug(__value).debug(),
-                )?;
-            }
+        self.list.iter().map(Field::encode).collect()
+    }
+
+    /// Generates statements that find `__version`, the oldest version from `first` on that holds the
+    /// variables' values, and `__least`, the oldest that holds those which are not ignorable. Also
+    /// generates statements that write them in `__version`. Returns `None` if no field was added after
+    /// `first`.
+    pub(crate) fn encode_oldest(&self, first: u16) -> Option<(TokenStream, TokenStream)> {
+        let added = |field: &Field| field.since.map(|it| it.0).filter(|since| *since > first);
+        let checks = self.list.iter().filter_map(|field| {
+            let (since, variable, ty) = (added(field)?, &field.variable, &field.ty);
+            let default = field.default();
+            let least = (!field.is_ignorable).then(|| quote!(__least = __least.max(#since);));
+            Some(quote_spanned! {at(ty)=>
+                    if !::duractor::__private::is_same::<#ty>(
+                        #variable, &{ #default },
+                        |__value| ::duractor::__private::MaybeDebug(__value).debug(),
+                    ) {
+                        __version = __version.max(#since);
+                        #least
+                    }
+            })
         });
-        quote!(#(#fields)*)
+        let checks: Vec<_> = checks.collect();
+        let encode = self.list.iter().map(|field| match (added(field), field.encode()) {
+            (None, encode) => encode,
+            (Some(since), encode) => quote! {
+                    if __version >= #since {
+                        let __start = __out.position();
+                        #encode
+                        if #since > __least {
+                            __out.mark_ignorable(#since, __start);
+                        }
+                    }
+            },
+        });
+        let versions = quote!(let (mut __version, mut __least) = (#first, #first); #(#checks)*);
+        (!checks.is_empty()).then(|| (versions, encode.collect()))
     }
 
     /// Like [`encode`](Self::encode), for a `Canonical`.
@@ -152,18 +189,33 @@ impl Fields {
 }
 
 impl Field {
+    fn encode(&self) -> TokenStream {
+        let Self { variable, stable, ty, .. } = self;
+        quote_spanned! {at(ty)=>
+            ::duractor::__private::Encoder::compared_field::<#ty>(
+                __out, #stable, #variable,
+                |__value| ::duractor::__private::MaybeDebug(__value).debug(),
+            )?;
+        }
+    }
+
+    /// Generates an expression for the field's value in earlier versions.
+    fn default(&self) -> TokenStream {
+        match &self.default {
+            Some(default) => quote!(#default),
+            None => quote_spanned! {at(&self.ty)=> ::core::default::Default::default() },
+        }
+    }
+
     /// Generates an expression that reads the field, or uses its default if `__version` predates
     /// it.
     fn decode(&self) -> TokenStream {
-        let Self { stable, ty, since, default, .. } = self;
+        let Self { stable, ty, since, .. } = self;
         let read = quote_spanned! {at(ty)=>
             ::duractor::__private::Decoder::field::<#ty>(&mut __in, #stable)?
         };
         let Some((since, _)) = since else { return read };
-        let default = match default {
-            Some(default) => quote!(#default),
-            None => quote_spanned! {at(ty)=> ::core::default::Default::default() },
-        };
+        let default = self.default();
         quote_spanned! {at(ty)=>
             if __version < #since { #default } else { #read }
         }

@@ -13,7 +13,7 @@ pub(crate) struct History {
     pub(crate) newest: u16,
     /// The oldest version that decodes directly into the item's own fields. Unused for retired
     /// names.
-    first: u16,
+    pub(crate) first: u16,
     pub(crate) old: Vec<(u16, Type)>,
 }
 

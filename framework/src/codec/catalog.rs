@@ -4,13 +4,20 @@
 //! that reads its predecessor's data continues that predecessor's *generation*. Any other shape
 //! starts a new generation, which is allowed only if no data of the old one must be read.
 
-use std::{collections::BTreeMap, fmt};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
 use serde::{Deserialize, Serialize};
 
-use super::shape::{
-    Shape,
-    compare::{Difference, Renames},
+use super::{
+    fields::USE_JSON,
+    shape::{
+        Shape,
+        compare::{Difference, Renames},
+    },
+    stored_name::StoredName,
 };
 
 /// What a shape describes. Stored as JSON.
@@ -34,7 +41,20 @@ pub(crate) enum Subject {
         name: String,
         version: u16,
     },
+    /// A version of a projection, whose shape describes its query.
+    Projection {
+        name: String,
+        version: u32,
+    },
+    Source {
+        name: String,
+    },
+    /// A name that a release has retired. It is in use again if the newest shape is unknown.
+    Retired(StoredName),
 }
+
+/// The kind in the keys of subjects that belong to none.
+pub(crate) const NO_KIND: &str = "duractor.node";
 
 /// A subject within an entity kind.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -46,6 +66,11 @@ pub(crate) struct Key {
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.subject {
+            Subject::Projection { name, version } => {
+                return write!(f, "the query of projection {name:?} version {version}");
+            }
+            Subject::Source { name } => return write!(f, "source {name:?}"),
+            Subject::Retired(name) => return write!(f, "the retirement of {name}"),
             Subject::Kind => f.write_str("the entities"),
             Subject::Event { name, version } => write!(f, "event {name:?} version {version}"),
             Subject::State { version } => write!(f, "state version {version}"),
@@ -74,6 +99,15 @@ pub(crate) struct Entry {
     /// this mark follows when the first release without the upcast starts.
     #[serde(default, rename = "upcast", skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_upcast: bool,
+}
+
+impl Entry {
+    /// Parses a schema file, which has one JSON object per line so that it merges well.
+    pub(crate) fn parse_all(text: &str) -> serde_json::Result<Vec<Self>> {
+        serde_json::Deserializer::from_str(text.trim_start_matches('\u{feff}'))
+            .into_iter()
+            .collect()
+    }
 }
 
 /// The role of a type, which determines what may change in it.
@@ -133,6 +167,21 @@ impl Declared {
     }
 }
 
+/// Returns numbers that grow whenever a release adds an event or a command, or a version of one.
+pub(crate) fn rank(shapes: &[Declared]) -> [u32; 2] {
+    let mut newest = BTreeMap::new();
+    for Key { kind, subject } in shapes.iter().map(|shape| &shape.key) {
+        let (at, name, version) = match subject {
+            Subject::Event { name, version } => (0, name, version),
+            Subject::Command { name, version } => (1, name, version),
+            _ => continue,
+        };
+        let known = newest.entry((at, kind, name)).or_default();
+        *known = u32::from(*version).max(*known);
+    }
+    [0, 1].map(|at| newest.iter().filter(|(key, _)| key.0 == at).map(|(_, it)| it).sum())
+}
+
 /// How a declared shape relates to the recorded ones.
 pub(crate) enum Verdict {
     /// The shape is recorded in the current generation. After a rollback it is not the newest, and
@@ -155,6 +204,10 @@ impl Catalog {
 
     pub(crate) fn entries(&self) -> impl Iterator<Item = &Entry> {
         self.0.values().flatten()
+    }
+
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &Key> {
+        self.0.keys()
     }
 
     pub(crate) fn history(&self, key: &Key) -> &[Entry] {
@@ -271,6 +324,10 @@ struct Conflict {
 
 impl SchemaConflict {
     pub(crate) fn new(declared: &Declared, recorded: &Shape, difference: Difference) -> Self {
+        let difference = match declared.key.subject {
+            Subject::Projection { .. } => Difference::new("it selects other events".into(), None),
+            _ => difference,
+        };
         Self(Box::new(Conflict {
             key: declared.key.clone(),
             role: declared.role,
@@ -353,7 +410,12 @@ impl SchemaConflict {
                 "raise the command's `version`, set `reply_version` to the same number, and {}",
                 reply_upcast(version)
             ),
-            Subject::Kind => "use another `KIND`".to_owned(),
+            Subject::Projection { .. } => {
+                "raise the projection's version, which builds it from the first event".to_owned()
+            }
+            Subject::Kind | Subject::Source { .. } | Subject::Retired(_) => {
+                "use another name".to_owned()
+            }
         }
     }
 }
@@ -375,6 +437,40 @@ impl fmt::Display for SchemaConflict {
 }
 
 impl std::error::Error for SchemaConflict {}
+
+/// An event or a state with a field that postcard cannot store.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{key} cannot be stored, because {part} needs a self-describing format, as a `Decimal`, a \
+     `serde_json::Value` and serde's `flatten`, `tag` and `untagged` do; {USE_JSON}. If it never \
+     has a value, see `accept_shape({fingerprint:#018x})`"
+)]
+pub struct UnstorableType {
+    key: Box<Key>,
+    part: String,
+    fingerprint: u64,
+}
+
+impl UnstorableType {
+    /// Returns the first such type that is not `accepted`.
+    pub(crate) fn find(shapes: &[Declared], accepted: &BTreeSet<u64>) -> Option<Self> {
+        shapes.iter().find_map(|shape| {
+            let is_stored =
+                matches!(shape.key.subject, Subject::Event { .. } | Subject::State { .. });
+            let path = is_stored.then(|| shape.shape.unstorable_part())??;
+            let part = if path.is_empty() { "it".into() } else { format!("its field `{path}`") };
+            let (key, fingerprint) = (Box::new(shape.key.clone()), shape.fingerprint());
+            (!accepted.contains(&fingerprint)).then_some(Self { key, part, fingerprint })
+        })
+    }
+
+    /// Returns the number to pass to
+    /// [`NodeBuilder::accept_shape`](crate::NodeBuilder::accept_shape) to start nevertheless.
+    #[must_use]
+    pub fn fingerprint(&self) -> u64 {
+        self.fingerprint
+    }
+}
 
 /// Formats conflicts, one after the other.
 pub(crate) fn describe_all(conflicts: &[SchemaConflict]) -> String {

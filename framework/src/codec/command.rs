@@ -1,6 +1,6 @@
 //! Commands: requests to an entity, each with a reply type.
 
-use std::fmt::Debug;
+use std::{fmt::Debug, marker::PhantomData, panic::catch_unwind};
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
@@ -9,7 +9,7 @@ use crate::codec::{
     CodecError, Decoder, Encoder, Schema,
     digest::{Canonical, Failed},
     escape::Encoding,
-    shape::layout::Layout,
+    shape::{layout::Layout, narrow::cached},
 };
 
 /// A command: a struct that an entity handles, together with the type of its reply.
@@ -57,9 +57,9 @@ use crate::codec::{
 /// Any type that implements serde's `Serialize` and `Deserialize` works from every node. A value
 /// that postcard cannot represent, such as a `serde_json::Value` or a `Decimal`, is sent as JSON.
 ///
-/// A reply that JSON would not [preserve](crate::codec::json) either reaches only a caller on the entity's
-/// own node. Any other caller gets an error before the command takes effect, and a duplicate
-/// request gets [`AskError::AlreadyExecuted`](crate::AskError::AlreadyExecuted).
+/// A command or a reply that JSON would not [preserve](crate::codec::json) either is refused before
+/// the command takes effect. A handler always gets the decoded command, also on the caller's own
+/// node, so a field that serde skips has its default.
 ///
 /// # Changing a command
 ///
@@ -159,6 +159,12 @@ pub trait Command: Sized + Send + 'static {
     /// Returns [`CodecError::Encode`] if a field cannot be serialized.
     fn encode(&self) -> Result<Bytes, CodecError>;
 
+    /// Encodes the command in the oldest version that holds its whole value, and returns that version.
+    #[doc(hidden)]
+    fn encode_oldest(&self) -> Result<(u16, Bytes), CodecError> {
+        Ok((Self::VERSION, self.encode()?))
+    }
+
     /// Decodes a command from the payload of any known version.
     ///
     /// # Errors
@@ -198,10 +204,28 @@ pub trait Command: Sized + Send + 'static {
     #[doc(hidden)]
     fn reply_upcasts(_: &mut impl ReplyUpcasts<Self::Reply>) {}
 
+    /// Returns whether a reply can have a part that is encoded as JSON, which may not preserve it.
+    #[doc(hidden)]
+    fn has_json_reply() -> bool {
+        false
+    }
+
     /// Returns the reply if its type implements `Debug`, so that its variants can be compared.
     #[doc(hidden)]
     fn debug_reply(_: &Self::Reply) -> &dyn Debug {
         &()
+    }
+}
+
+/// Returns a command as another node would receive it, with its version and payload.
+pub(crate) fn transmitted<C: Command>(command: &C) -> Result<(C, u16, Bytes), CodecError> {
+    let (version, payload) = command.encode_oldest()?;
+    match C::decode(version, &payload) {
+        Ok(received) => Ok((received, version, payload)),
+        Err(error) => {
+            let reason = format!("the encoded command cannot be decoded: {error}");
+            Err(CodecError::Encode { name: C::NAME.to_owned(), reason })
+        }
     }
 }
 
@@ -248,6 +272,40 @@ pub(crate) fn encode_local_reply<C: Command>(
     Encoder::reply(C::NAME, C::REPLY_VERSION, &|out| {
         out.compared_field("reply", reply, C::debug_reply)
     })
+}
+
+/// Returns an encoded reply in the oldest version that holds its whole value.
+pub(crate) fn oldest_reply<C: Command>(encoded: Bytes) -> Bytes {
+    if C::REPLY_VERSION == 1 || encoded.len() > MAX_DOWNCAST_BYTES {
+        return encoded;
+    }
+    let mut search = Downcast::<C> { encoded: &encoded, found: None, command: PhantomData };
+    C::reply_upcasts(&mut search);
+    search.found.unwrap_or(encoded)
+}
+
+/// The size of the largest reply that is converted, which takes a detour through JSON.
+const MAX_DOWNCAST_BYTES: usize = 64 << 10;
+
+/// A search for the first earlier type whose upcast gives the same reply.
+struct Downcast<'a, C> {
+    encoded: &'a Bytes,
+    found: Option<Bytes>,
+    command: PhantomData<C>,
+}
+
+impl<C: Command> ReplyUpcasts<C::Reply> for Downcast<'_, C> {
+    fn add<Old: DeserializeOwned>(&mut self, version: u16, _: impl Fn(Old) -> C::Reply) {
+        let convert = || {
+            let (_, reply) = postcard::take_from_bytes::<(&str, u16)>(self.encoded).ok()?;
+            let old = cached::<Old>().narrow(&cached::<C::Reply>(), reply)?;
+            let old = [postcard::to_stdvec(&(C::NAME, version)).ok()?, old].concat();
+            // The upcast has never seen a made-up value, and may panic on it.
+            let again = catch_unwind(|| encode_reply::<C>(&decode_reply::<C>(&old)?));
+            (again.ok()?.ok()? == self.encoded).then(|| old.into())
+        };
+        self.found = self.found.take().or_else(convert);
+    }
 }
 
 /// Returns whether stored bytes stand for a reply to this command that no encoding preserved.

@@ -225,10 +225,10 @@
 //!
 //! # Upgrading a cluster
 //!
-//! A release can read everything written by older releases, but not events or versions introduced
-//! by newer ones. During a rolling upgrade or after a rollback, an old node can therefore meet an
-//! event that it does not know. It quarantines that entity until a newer release runs it. To avoid
-//! this, ship a new event in two steps: first a release that can read it, then one that writes it.
+//! An event is stored in the oldest version that holds its whole value, so an added field changes
+//! nothing until it differs from its default. An older release then reads past the field if it is
+//! marked `ignorable`. Any other event or version that a release does not know quarantines its
+//! entity until a newer release runs it.
 //!
 //! # Golden bytes
 //!
@@ -237,7 +237,7 @@
 
 use bytes::Bytes;
 
-use crate::codec::{CodecError, Schema, shape::layout::Layout};
+use crate::codec::{CodecError, Schema, escape::as_version, shape::layout::Layout, unknown};
 
 /// The events of one entity kind: an enum, or a struct if there is only one event.
 ///
@@ -266,6 +266,7 @@ use crate::codec::{CodecError, Schema, shape::layout::Layout};
 /// |---|---|
 /// | `rename = "..."` | The stable name of a field that was renamed. |
 /// | `since = 2` | The version that added the field. |
+/// | `ignorable` | With `since`: a release that does not know the field may read the event without it. |
 /// | `default = ...` | With `since`: an expression for the field's value in older versions. It must be pure, like an [`Upcast`]. Defaults to `Default::default()`. |
 ///
 /// # Field types
@@ -308,6 +309,12 @@ pub trait Event: Sized + Send + Sync + 'static {
     ///
     /// Returns [`CodecError::Encode`] if a field cannot be serialized.
     fn encode(&self) -> Result<Bytes, CodecError>;
+
+    /// Encodes the event in the oldest version that holds its whole value, and returns that version.
+    #[doc(hidden)]
+    fn encode_oldest(&self) -> Result<(u16, Bytes), CodecError> {
+        Ok((self.schema().version, self.encode()?))
+    }
 
     /// Decodes a stored event. An old version is upcast, which can yield any number of events.
     ///
@@ -354,4 +361,18 @@ pub trait Upcast: Sized {
 #[doc(hidden)]
 pub fn upcast<A: Upcast<Next = B>, B>(old: Vec<A>) -> Vec<B> {
     old.into_iter().flat_map(Upcast::upcast).collect()
+}
+
+/// Decodes a version that the type does not know, if all that it adds is ignorable.
+#[doc(hidden)]
+pub fn decode_newer<V: Event>(
+    name: &str,
+    version: u16,
+    payload: &[u8],
+) -> Result<Vec<V>, CodecError> {
+    let known = V::schemas().iter().find(|it| it.name == name && it.version < version);
+    match known.and_then(|it| Some((it.version, as_version(payload, it.version)?))) {
+        Some((version, payload)) => V::decode(name, version, &payload),
+        None => Err(unknown(V::schemas(), name, version)),
+    }
 }

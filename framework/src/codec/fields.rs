@@ -12,7 +12,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{
     binary::{self, Buffer, TOO_DEEP, Written},
     error::CodecError,
-    escape::Encoding,
+    escape::{Encoding, Ignorable, is_marked},
     json,
     nesting::{MAX_DEPTH, MAX_STORED_DEPTH, read_depth},
     reader,
@@ -20,7 +20,7 @@ use super::{
 };
 
 /// The remedy for a type that postcard cannot represent.
-const USE_JSON: &str = "store it as JSON with the type `duractor::Json<T>`, or with \
+pub(crate) const USE_JSON: &str = "store it as JSON with the type `duractor::Json<T>`, or with \
                         `#[serde(with = \"duractor::codec::json\")]` on a field of a nested type";
 
 /// What is needed to check the encoding of a type, without the type itself.
@@ -122,6 +122,8 @@ pub struct Encoder {
     mode: Mode,
     /// Why the last field failed.
     failure: Option<Failure>,
+    /// See [`Ignorable::fields`].
+    ignorable: Vec<(u16, usize, usize)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -138,12 +140,13 @@ impl Encoder {
     #[must_use]
     pub fn new(name: &'static str) -> Self {
         let out = postcard::Serializer { output: Buffer::new() };
-        Self { name, out, mode: Mode::Event, failure: None }
+        Self { name, out, mode: Mode::Event, failure: None, ignorable: Vec::new() }
     }
 
     /// Encodes a command: with postcard if that preserves it, and otherwise as JSON.
     pub fn command(name: &'static str, fields: WriteFields<'_>) -> Result<Bytes, CodecError> {
-        Self::new(name).message(fields).map(|(payload, _)| payload)
+        let (payload, unreadable) = Self::new(name).message(fields)?;
+        unreadable.map_or(Ok(payload), Err)
     }
 
     /// Encodes a reply after its name and version, like [`message`](Self::message). A panic in the
@@ -165,8 +168,8 @@ impl Encoder {
 
     /// Appends a command or reply to the fields written so far.
     ///
-    /// A value that serializes but that neither encoding preserves is still usable within this
-    /// process. It yields a payload that never decodes, together with the error.
+    /// A value that serializes but that neither encoding preserves yields a payload that never
+    /// decodes, together with the error.
     fn message(
         mut self,
         fields: WriteFields<'_>,
@@ -254,11 +257,36 @@ impl Encoder {
     }
 
     fn check_unescaped(&self, start: usize) -> Result<(), CodecError> {
-        if Encoding::of(&self.out.output.as_slice()[start..]).0 == Encoding::Postcard {
+        if !is_marked(&self.out.output.as_slice()[start..]) {
             return Ok(());
         }
         let reason = "the payload starts with a reserved 18-byte marker".to_owned();
         Err(CodecError::Encode { name: self.name.to_owned(), reason })
+    }
+
+    #[must_use]
+    pub fn position(&self) -> usize {
+        self.out.output.as_slice().len()
+    }
+
+    /// Notes that the field which began at a position is left out for versions before `since`.
+    pub fn mark_ignorable(&mut self, since: u16, start: usize) {
+        self.ignorable.push((since, start, self.position() - start));
+    }
+
+    /// Finishes an event that may be read as any version from `least` on.
+    pub fn finish_for(mut self, least: u16) -> Result<Bytes, CodecError> {
+        let (name, fields) = (self.name, std::mem::take(&mut self.ignorable));
+        let payload = self.checked_finish()?;
+        if fields.is_empty() {
+            return Ok(payload);
+        }
+        match (Ignorable { least, fields }).prefix() {
+            Ok(prefix) => Ok([&prefix, &payload[..]].concat().into()),
+            Err(error) => {
+                Err(CodecError::Encode { name: name.to_owned(), reason: error.to_string() })
+            }
+        }
     }
 
     pub fn checked_finish(self) -> Result<Bytes, CodecError> {

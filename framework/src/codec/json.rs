@@ -42,6 +42,7 @@
 //! ```
 
 use std::{
+    any::type_name,
     fmt::{self, Debug},
     io,
     marker::PhantomData,
@@ -159,7 +160,13 @@ pub(super) fn to_text<T: Serialize + DeserializeOwned>(
 ) -> Result<String, String> {
     let change = |text: &str| {
         let read = from_text::<T>(text)?;
-        let is_same = discriminant(&read) == discriminant(value) && has_same_forms(value, &read);
+        if variants::has_lost_some(debug(value), debug(&read)) {
+            return Err("it has the same `null` for `None` and for `Some` of an empty value".into());
+        }
+        // A borrowed value is read back as an owned one.
+        let is_same = discriminant(&read) == discriminant(value)
+            || type_name::<T>().starts_with("alloc::borrow::Cow<");
+        let is_same = is_same && has_same_forms(value, &read);
         Ok(match variants::replaced(value, debug(value), debug(&read)) {
             Some((written, read)) => Some(format!(": `{written}` as `{read}`")),
             None => (!is_same).then(String::new),

@@ -19,7 +19,7 @@ pub mod command;
 pub(crate) mod declare;
 pub(crate) mod digest;
 mod error;
-mod escape;
+pub(crate) mod escape;
 pub mod event;
 mod fields;
 pub mod json;
@@ -27,6 +27,7 @@ mod json_form;
 pub(crate) mod nesting;
 mod reader;
 pub(crate) mod shape;
+pub(crate) mod stored_name;
 pub(crate) mod variants;
 
 use std::fmt;

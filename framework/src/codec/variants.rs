@@ -9,6 +9,8 @@ use std::{
     ops::Deref,
 };
 
+use serde::Serialize;
+
 use super::{
     nesting::Stack,
     shape::verify::{Walked, has_unit},
@@ -42,6 +44,16 @@ impl NoDebug {
     }
 }
 
+/// Returns whether no encoding, nor `debug`, tells a value from a field's default.
+pub fn is_same<T: Serialize>(value: &T, default: &T, debug: fn(&T) -> &dyn Debug) -> bool {
+    let Ok(expected) = postcard::to_stdvec(default) else { return false };
+    // This stops at once if the value is longer.
+    let mut buffer = vec![0; expected.len()];
+    postcard::to_slice(value, &mut buffer).is_ok_and(|bytes| *bytes == *expected)
+        && serde_json::to_vec(value).ok() == serde_json::to_vec(default).ok()
+        && text(debug(value)) == text(debug(default))
+}
+
 /// Returns a variant of `value`, and the one that replaced it when it was read back.
 ///
 /// A value that loses information has fewer of some name, but one with another variant also has
@@ -63,6 +75,16 @@ pub(super) fn replaced(
     }
     let find = |sign| surplus.iter().find(|it| it.1.signum() == sign).map(|it| it.0.to_string());
     find(1).zip(find(-1))
+}
+
+/// Returns whether a value such as `Some(None)` was read back as `None`.
+pub(super) fn has_lost_some(written: &dyn Debug, read: &dyn Debug) -> bool {
+    let count = |value| {
+        let text = text(value).unwrap_or_default();
+        ["Some(None)", "Some(())", "Some(Null)"].iter().map(|it| text.matches(it).count()).sum()
+    };
+    let written: usize = count(written);
+    written > 0 && count(read) < written
 }
 
 /// Returns the names of the types and variants in `Debug` output, except for `None`.

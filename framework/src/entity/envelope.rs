@@ -9,7 +9,7 @@ use tokio::{sync::oneshot, time::Instant};
 use crate::{
     codec::{
         CodecError,
-        command::{Command, decode_reply, encode_local_reply, encode_reply},
+        command::{Command, decode_reply, encode_local_reply, encode_reply, oldest_reply},
     },
     entity::{
         context::Context,
@@ -89,9 +89,15 @@ struct Caller {
     reply: Option<Reply>,
     /// The digest of the command, once it has been asked for.
     fields: Option<Fields>,
+    is_checked: bool,
 }
 
 impl Caller {
+    /// Returns whether the caller is in this process, and its reply is checked for the first time.
+    fn begin_check(&mut self) -> bool {
+        matches!(self.reply, Some(Reply::Local(_))) && !mem::replace(&mut self.is_checked, true)
+    }
+
     fn is_remote(&self) -> bool {
         matches!(self.reply, Some(Reply::Remote(_)))
     }
@@ -181,8 +187,18 @@ impl<E: Handle<C>, C: Command> Delivery<E, C> {
     fn boxed(command: C, options: Options, reply: Option<Reply>) -> BoxEnvelope {
         Box::new(Self {
             stage: Stage::Fresh(command),
-            caller: Caller { options, reply, fields: None },
+            caller: Caller { options, reply, fields: None, is_checked: false },
         })
+    }
+
+    /// Refuses a reply to a caller in this process if it could not reach one on another node.
+    fn check_local_reply(&mut self) -> Result<(), CodecError> {
+        match &self.stage {
+            Stage::Settled(reply) if C::has_json_reply() && self.caller.begin_check() => {
+                encode_reply::<C>(reply).map(drop)
+            }
+            _ => Ok(()),
+        }
     }
 
     fn decide(
@@ -260,12 +276,13 @@ impl<E: Handle<C>, C: Command> Envelope for Delivery<E, C> {
     }
 
     fn prepare_reply(&mut self) -> Result<(), CodecError> {
+        self.check_local_reply()?;
         if let Stage::Settled(reply) = &self.stage
             && self.caller.is_remote()
         {
             self.stage = Stage::Encoded(match encode_reply::<C>(reply) {
                 Err(error) if self.caller.options.wants_reply() => return Err(error),
-                reply => reply.ok(),
+                reply => reply.ok().map(oldest_reply::<C>),
             });
         }
         Ok(())
@@ -274,9 +291,11 @@ impl<E: Handle<C>, C: Command> Envelope for Delivery<E, C> {
     fn encode_reply(&self) -> Result<Bytes, CodecError> {
         match &self.stage {
             Stage::Encoded(Some(reply)) => Ok(reply.clone()),
-            Stage::Settled(reply) if self.caller.is_remote() => encode_reply::<C>(reply),
-            // A caller in this process receives the value itself, even if a retry could not.
-            Stage::Settled(reply) => Ok(encode_local_reply::<C>(reply)?.0),
+            Stage::Settled(reply) if self.caller.is_remote() => {
+                encode_reply::<C>(reply).map(oldest_reply::<C>)
+            }
+            // The sender of a `tell` needs no reply, so one that cannot be preserved is no error.
+            Stage::Settled(reply) => Ok(oldest_reply::<C>(encode_local_reply::<C>(reply)?.0)),
             _ => {
                 let reason = "the command has no reply yet".to_owned();
                 Err(CodecError::Encode { name: C::NAME.to_owned(), reason })
@@ -301,13 +320,18 @@ impl<E: Handle<C>, C: Command> Envelope for Delivery<E, C> {
     }
 
     fn send(mut self: Box<Self>) -> Option<Sent> {
+        if let Err(error) = self.check_local_reply() {
+            self.stage = Stage::Rejected(AskError::Codec(error));
+        }
         if matches!(self.stage, Stage::Settled(_)) && !self.caller.is_remote() {
             let reply = self.caller.reply.take();
             return Some(send_answered(reply, Answered(self)));
         }
         let encoded = match mem::replace(&mut self.stage, Stage::Empty) {
             // The reply of a command that has any effect is already encoded.
-            Stage::Settled(reply) => encode_reply::<C>(&reply).map_err(AskError::Codec),
+            Stage::Settled(reply) => {
+                encode_reply::<C>(&reply).map(oldest_reply::<C>).map_err(AskError::Codec)
+            }
             Stage::Encoded(reply) => Ok(reply.unwrap_or_default()),
             Stage::Rejected(error) => Err(error),
             _ => return None,

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use duractor_journal::{EntityId, Seq};
 
 use crate::{
+    codec::digest::digest,
     codec::{
         CodecError, Schema, catalog::Declared, event::Event, nesting::Room, read_state, write_state,
     },
@@ -86,6 +87,9 @@ pub(crate) trait DynState: Any + Send + Sync {
     ) -> Result<bool, CodecError>;
 
     fn encode(&self) -> Result<Bytes, String>;
+
+    /// Returns a hash of the state that does not depend on the order of its maps and sets.
+    fn digest(&self) -> Option<u64>;
 
     fn check_recovered(&self, id: &EntityId) -> Result<(), String>;
 }
@@ -225,6 +229,10 @@ impl<E: EventSourced> DynState for TypedState<E> {
         write_state(&self.0)
     }
 
+    fn digest(&self) -> Option<u64> {
+        digest(&[], &|out| out.value(&self.0)).ok()
+    }
+
     fn check_recovered(&self, id: &EntityId) -> Result<(), String> {
         E::check_recovered(id, &self.0)
     }
@@ -316,10 +324,10 @@ impl Events {
 /// Encodes an event and replaces it with its decoded payload. Some serde types do not round-trip,
 /// and the state must not depend on anything that recovery would not find.
 fn store<T: Event>(event: &mut T) -> Result<(Schema, Bytes), CodecError> {
-    let schema = event.schema();
-    let payload = event.encode()?;
+    let (newest, (version, payload)) = (event.schema(), event.encode_oldest()?);
+    let schema = Schema { version, ..newest };
     let reason = match T::decode(schema.name, schema.version, &payload).map(<[T; 1]>::try_from) {
-        Ok(Ok([stored])) if stored.schema() == schema => {
+        Ok(Ok([stored])) if stored.schema() == newest => {
             *event = stored;
             return Ok((schema, payload));
         }

@@ -310,6 +310,7 @@ impl NodeBuilder {
             return started.map_err(|error| explain(error, cluster.as_ref()));
         };
         cluster_setup.inherit_keys(&self.storage.encryption);
+        cluster_setup.config.node.version = self.ranked_version(&cluster_setup.config.node.version);
         let cluster =
             cluster_setup.join(self.env.clone(), std::mem::take(&mut self.if_empty)).await?;
         let builder = self.cluster(&cluster).listen();

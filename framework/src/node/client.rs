@@ -334,7 +334,7 @@ impl<E: EventSourced> ClientRef<E> {
     {
         check_known::<E, C>()?;
         let inner = &self.client.inner;
-        let payload = command.encode().map_err(AskError::Codec)?;
+        let payload = command.encode_oldest().map_err(AskError::Codec)?;
         let mut options = Options { is_tell: true, ..Options::default() };
         options.metadata.join_current_trace(inner.tracer.get());
         let check = inner.clone().precondition(&self.id, E::KIND, CommandLayout::of::<C>());
@@ -372,7 +372,7 @@ impl<E: Handle<C>, C: Command> IntoFuture for ClientAsk<E, C> {
         options.metadata.join_current_trace(entity.client.inner.tracer.get());
         Box::pin(async move {
             check_known::<E, C>()?;
-            let payload = command.encode().map_err(AskError::Codec)?;
+            let payload = command.encode_oldest().map_err(AskError::Codec)?;
             let ClientRef { client: Client { inner, .. }, id, .. } = entity;
             let outgoing = Outgoing::of::<C>(&id, &payload, &options);
             let shape = Some((E::KIND, CommandLayout::of::<C>()));
@@ -414,7 +414,7 @@ impl Inner {
         command: C,
         until: Instant,
     ) -> Result<C::Reply, AskError> {
-        let payload = command.encode().map_err(AskError::Codec)?;
+        let payload = command.encode_oldest().map_err(AskError::Codec)?;
         let options = Options::default();
         let outgoing = Outgoing::of::<C>(to, &payload, &options);
         decode_remote_reply::<C>(self.send(&outgoing, None, (true, until)).await?)

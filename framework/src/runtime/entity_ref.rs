@@ -10,7 +10,7 @@ use tokio::{
 };
 
 use crate::{
-    codec::command::Command,
+    codec::command::{Command, transmitted},
     entity::{
         caller::{Recipient, TryAsk},
         command_set::check_known,
@@ -197,9 +197,10 @@ impl<E: EventSourced> EntityRef<E> {
         let mut options = Options { is_tell: true, is_send, ..Options::default() };
         join_current_trace(&self.kind, &self.id, &mut options);
         let Some(router) = &self.kind.shared.router else {
+            let (command, ..) = transmitted(&command).map_err(AskError::Codec)?;
             return Ok(self.kind.offer(&self.id, unattended::<E, C>(command, options))?);
         };
-        let payload = command.encode().map_err(AskError::Codec)?;
+        let payload = command.encode_oldest().map_err(AskError::Codec)?;
         let limit = self.kind.settings().mailbox.saturating_add(TELL_BACKLOG);
         router.tell(&Outgoing::of::<C>(&self.id, &payload, &options), limit, None)
     }

@@ -9,7 +9,8 @@ use crate::{
     cluster::{ClusterError, model::restore_error::RestoreError},
     codec::{
         SchemaError,
-        catalog::{SchemaConflict, describe_all},
+        catalog::{SchemaConflict, UnstorableType, describe_all},
+        stored_name::{StoredName, advise},
     },
 };
 
@@ -179,20 +180,15 @@ pub enum NodeError {
         /// The name of the activity's input.
         activity: String,
     },
-    /// A recorded kind is no longer registered, and a new kind has its events.
-    #[error(
-        "the kind {from:?} seems to be renamed to {to:?}, under which all of its entities would be \
-         empty; restore its `KIND`, or register both kinds and migrate the entities. If the kinds \
-         are unrelated, call `accept_shape({fingerprint:#018x})`"
-    )]
-    RenamedKind {
-        /// The recorded kind.
-        from: String,
-        /// The new kind.
-        to: String,
-        /// The number to pass to [`accept_shape`](crate::NodeBuilder::accept_shape).
-        fingerprint: u64,
+    /// The release lacks names under which data is stored, and adds others that may replace them.
+    #[error("{}", advise(names))]
+    MissingNames {
+        /// The names. Restore them, or [retire](crate::NodeBuilder::retire) them.
+        names: Vec<StoredName>,
     },
+    /// An event or a state has a field that cannot be stored.
+    #[error(transparent)]
+    Unstorable(UnstorableType),
     /// The node has shut down, but its backups may lack its latest writes. Only
     /// [`Node::try_shutdown`](crate::Node::try_shutdown) returns this.
     #[error(

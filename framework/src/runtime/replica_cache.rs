@@ -68,6 +68,10 @@ impl ReplicaCache {
         replica_state.try_lock().ok()?.take()
     }
 
+    pub(crate) fn clear(&self) {
+        self.entries.lock().clear();
+    }
+
     /// Evicts states that have not been used recently.
     pub(crate) fn sweep(&self, now: u64) {
         self.entries.lock().retain(|_, entry| entry.used + KEEP_MS > now);

@@ -11,7 +11,10 @@ use futures_util::{FutureExt, future::BoxFuture};
 use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
-    codec::{CodecError, Schema, command::Command},
+    codec::{
+        CodecError, Schema,
+        command::{Command, transmitted},
+    },
     entity::{
         command_set::check_known,
         effect::Handle,
@@ -32,7 +35,7 @@ type ReplyFuture<C> = BoxFuture<'static, Result<<C as Command>::Reply, AskError>
 /// The result of putting a command in a mailbox.
 type Offered = Result<oneshot::Receiver<Result<Answered, AskError>>, AskError>;
 /// Puts an encoded command in an envelope.
-type Reopen = fn(&[u8], Options, LocalReply) -> Result<BoxEnvelope, CodecError>;
+type Reopen = fn(u16, &[u8], Options, LocalReply) -> Result<BoxEnvelope, CodecError>;
 
 /// The receiver of a command, and its caller's options.
 pub(super) struct Destination {
@@ -63,24 +66,25 @@ impl Destination {
     /// Sends the command, and returns a future that waits for the reply. If this node runs the
     /// entity, the command is enqueued immediately to preserve command order.
     pub(super) fn send<E: Handle<C>, C: Command>(mut self, command: C) -> ReplyFuture<C> {
-        let known = check_known::<E, C>();
+        // The handler gets the decoded command even here, so that it behaves alike on every node.
+        let sent =
+            check_known::<E, C>().and_then(|()| transmitted(&command).map_err(AskError::Codec));
+        let (command, version, payload) = match sent {
+            Ok(sent) => sent,
+            Err(error) => return Box::pin(ready(Err(error))),
+        };
         let Some(router) = self.kind.shared.router.clone() else {
             let (reply, receiver) = oneshot::channel();
             let envelope = asked::<E, C>(command, std::mem::take(&mut self.options), reply);
-            let offered = known.and_then(|()| self.offer(envelope, receiver));
+            let offered = self.offer(envelope, receiver);
             let Self { kind, id, deadline, mut admitted, .. } = self;
             return Box::pin(async move {
                 admitted.iter_mut().for_each(Admitted::begin_waiting);
                 receive::<E, C>(wait(offered, &id, deadline).await, admitted, &kind)
             });
         };
-        // Reject an unencodable command even locally, so that an encoding error always means that
-        // it was not executed.
-        let encoded = (C::schema(), command.encode());
-        let mut routed = match Routed::new(self, router, known, encoded, reopen::<E, C>) {
-            Ok(routed) => routed,
-            Err(error) => return Box::pin(ready(Err(error))),
-        };
+        let encoded = (Schema { name: C::NAME, version }, payload);
+        let mut routed = Routed::new(self, router, encoded, reopen::<E, C>);
         if routed.behind.is_none() && routed.is_here() {
             let (reply, receiver) = oneshot::channel();
             let envelope = asked::<E, C>(command, routed.to.options.clone(), reply);
@@ -125,11 +129,12 @@ pub(super) fn join_current_trace(kind: &EntityRegistry, id: &EntityId, options: 
 }
 
 fn reopen<E: Handle<C>, C: Command>(
+    version: u16,
     payload: &[u8],
     options: Options,
     reply: LocalReply,
 ) -> Result<BoxEnvelope, CodecError> {
-    Ok(asked::<E, C>(C::decode(C::VERSION, payload)?, options, reply))
+    Ok(asked::<E, C>(C::decode(version, payload)?, options, reply))
 }
 
 /// A reply with its type erased.
@@ -179,12 +184,9 @@ impl Routed {
     fn new(
         to: Destination,
         router: Arc<Router>,
-        known: Result<(), AskError>,
-        (schema, payload): (Schema, Result<Bytes, CodecError>),
+        (schema, payload): (Schema, Bytes),
         reopen: Reopen,
-    ) -> Result<Self, AskError> {
-        known?;
-        let payload = payload.map_err(AskError::Codec)?;
+    ) -> Self {
         // Without a deduplication window, a retry is executed again. The framework's own entities
         // need no window.
         let deduplicates = to.kind.settings().dedup_count > 0 || is_reserved(to.id.kind());
@@ -194,7 +196,7 @@ impl Routed {
         let outgoing = Outgoing { entity, command, version, payload: &payload, options };
         let behind = router.behind(&outgoing, to.deadline);
         let way = Route::new(Some(router), to.kind.shared.map.of(&to.id), repeatable, to.deadline);
-        Ok(Self { to, schema, payload, reopen, way, first: None, behind })
+        Self { to, schema, payload, reopen, way, first: None, behind }
     }
 
     fn is_here(&self) -> bool {
@@ -236,7 +238,8 @@ impl Routed {
         self.way.set_shard(kind.shared.map.of(id));
         if self.is_here() {
             let (reply, receiver) = oneshot::channel();
-            let envelope = (self.reopen)(&self.payload, options.clone(), reply);
+            let envelope =
+                (self.reopen)(self.schema.version, &self.payload, options.clone(), reply);
             let offered = self.to.offer(envelope.map_err(AskError::Codec)?, receiver);
             return self.here(offered).await;
         }

@@ -18,6 +18,7 @@ pub(crate) mod lineage;
 mod moved_shards;
 pub(crate) mod projection;
 pub(crate) mod query;
+mod recheck;
 pub mod restore;
 pub(crate) mod schedule;
 pub(crate) mod schemas;
@@ -60,6 +61,7 @@ pub(crate) fn all() -> Services {
         Box::new(tier::TierService),
         Box::<activity::ActivityService>::default(),
         Box::new(workflow::WorkflowService),
+        Box::<recheck::RecheckService>::default(),
         #[cfg(test)]
         Box::<toy::ToyService>::default(),
     ])

@@ -129,5 +129,9 @@ duractor_journal::planted_bugs! {
         RecordRepeated,
         /// An entity executes a record although its predecessor has failed.
         RecordOvertakes,
+        /// A release takes a snapshot although it has read past the fields of a newer one.
+        IgnoredFieldsSnapshotted,
+        /// A snapshot that differs from a replay is kept.
+        ChangedApplyUnnoticed,
     }
 }

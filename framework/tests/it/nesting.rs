@@ -256,10 +256,10 @@ async fn imported_events_are_new_values() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn limit_applies_only_to_values_that_are_encoded() {
+async fn limit_applies_on_the_entitys_own_node_too() {
     let (node, entity) = start_with_chain(&World::new(), 0).await;
-    let echoed = entity.ask(Echo(Chain::of(LIMIT + 1))).await.unwrap();
-    assert_eq!(echoed.levels(), LIMIT + 1);
+    assert_eq!(entity.ask(Echo(Chain::of(LIMIT))).await.unwrap().levels(), LIMIT);
+    assert_err_contains(entity.ask(Echo(Chain::of(LIMIT + 1))).await.map(drop), TOO_DEEP);
     finish(node).await;
 }
 

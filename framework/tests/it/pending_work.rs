@@ -341,6 +341,9 @@ async fn charge_without_outcome(world: &World, wall: &Arc<WallClock>, how_long: 
     place(&node, "one", 0).await;
     node.kill().await;
     let builder = world.builder().env(env_with(wall.clone())).register(Older::<Order>(PhantomData));
+    // Unlike a real rollback, this release has a command that the other lacks.
+    let retired = ["Place", "Charged"].map(|it| duractor::schema::StoredName::command("order", it));
+    let builder = retired.into_iter().fold(builder, NodeBuilder::retire);
     let node = builder.register(Wallet).start().await.unwrap();
     sleep(how_long).await;
     assert_eq!(active::<Older<Order>>(&node), 0, "the order should not wait in memory");
@@ -385,6 +388,7 @@ async fn undecodable_delivery_is_still_deduplicated() {
     let (world, wall) = (World::new(), wall_clock());
     charge_without_outcome(&world, &wall, 20 * SECOND).await;
     let builder = world.builder().env(env_with(wall.clone())).register(Order).register(Depot);
+    let builder = builder.retire(duractor::schema::StoredName::command("wallet", "Charge"));
     let node = builder.register(Older::<Wallet>(PhantomData)).start().await.unwrap();
     sleep(600 * SECOND).await;
     assert_eq!(stage(&node, "one").await, Stage::Done);

@@ -108,12 +108,10 @@ async fn reply_never_changes_its_variant() {
     assert_eq!(sent(Untagged::Point { x: 1 }), Ok(Untagged::Point { x: 1 }));
 
     let two = MockCluster::start(2, millis(5), |node, _| node.register(Speaker)).await.led().await;
-    assert_commit_status!(speaker(&two.nodes[1]).ask(Ambiguous).await, None);
-    let ask = || speaker(&two.nodes[0]).ask(Ambiguous).request_id(request("r"));
-    assert_eq!(ask().await.unwrap(), Ok(vec![Untagged::Large(3)]));
-    assert_err!(ask().await, AskError::AlreadyExecuted { .. });
-    let other = speaker(&two.nodes[0]).ask(Explode).request_id(request("r"));
-    assert_err!(other.await, AskError::RequestIdReused(_));
+    for node in &two.nodes {
+        assert_commit_status!(speaker(node).ask(Ambiguous).await, None);
+        assert_commit_status!(speaker(node).ask(Ambiguous).request_id(request("r")).await, None);
+    }
     two.finish().await;
 }
 

@@ -61,11 +61,25 @@ handler!(Book, Planned, |_, Planned { what, .. }, _| {
     Self::persist(Noted::Typed { what: what.as_i64().unwrap() }).no_reply()
 });
 
+/// Starts a node that has accepted the types that it would refuse.
+async fn start(world: &World) -> Node {
+    let mut accepted = Vec::new();
+    let builder = |world: &World, accepted: &[u64]| {
+        accepted.iter().copied().fold(world.builder().register(Book), NodeBuilder::accept_shape)
+    };
+    while let Err(duractor::NodeError::Unstorable(error)) =
+        builder(&World::new(), &accepted).start().await
+    {
+        accepted.push(error.fingerprint());
+    }
+    builder(world, &accepted).start().await.unwrap()
+}
+
 /// An event that cannot be decoded again is rejected, and such a snapshot is not taken.
 #[tokio::test(start_paused = true)]
 async fn undecodable_values_are_not_stored() {
     let world = World::new();
-    let node = world.builder().register(Book).start().await.unwrap();
+    let node = start(&world).await;
     let book = node.entity::<Book>("one").unwrap();
     let rejected = book.ask(Note { what: 1, typed: false }).await.unwrap_err();
     assert!(matches!(rejected, AskError::Codec(CodecError::Encode { .. })), "{rejected}");
@@ -80,7 +94,7 @@ async fn undecodable_values_are_not_stored() {
     assert_eq!(book.pending_work().await.unwrap().reminders.len(), 0);
     node.kill().await;
 
-    let node = world.builder().register(Book).start().await.unwrap();
+    let node = start(&world).await;
     assert_eq!(node.entity::<Book>("one").unwrap().ask(Read {}).await.unwrap(), "4");
     finish(node).await;
 }

@@ -85,7 +85,7 @@ async fn wallet() -> (MockCluster, EntityRef<Wallet>, EntityRef<Wallet>) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reply_reaches_only_a_local_caller() {
+async fn reply_is_refused_on_every_node() {
     let (two, local, remote) = wallet().await;
     assert_commit_status!(remote.ask(Earn).await, None);
     assert_err_contains(remote.ask(Earn).await, CHANGED);
@@ -95,11 +95,8 @@ async fn reply_reaches_only_a_local_caller() {
         transaction.ask(&two.nodes[0].entity::<Wallet>(&key.to_string()).unwrap(), Read);
         assert_err_contains(transaction.run().await, CHANGED);
     }
+    assert_err_contains(local.ask(Earn).request_id(request("r")).await, CHANGED);
     assert_eq!(local.ask(Read).await.unwrap(), [""; 0]);
-
-    let ask = || local.ask(Earn).request_id(request("r"));
-    assert_eq!(ask().await.unwrap(), Ok(Points(5)));
-    assert_err!(ask().await, AskError::AlreadyExecuted { .. });
     two.finish().await;
 }
 
@@ -118,11 +115,11 @@ async fn command_or_event_is_refused_unless_it_is_preserved() {
     assert_err_contains(remote.ask(Spend(Some(Points(5)))).await, CHANGED);
     assert_err_contains(local.ask(Deliver { earns: false }).await, CHANGED);
     assert_err_contains(local.ask(Record(Some(Points(5)))).await, CHANGED);
-    local.ask(Spend(Some(Points(1)))).await.unwrap();
+    assert_err_contains(local.ask(Spend(Some(Points(1)))).await, CHANGED);
     remote.ask(Spend(Some(Cents(2)))).await.unwrap();
     remote.ask(Record(Some(Cents(3)))).await.unwrap();
     let log = local.ask(Read).await.unwrap();
-    assert_eq!(log, ["Some(Points(1))", "Some(Cents(2))", "Some(Cents(3))"]);
+    assert_eq!(log, ["Some(Cents(2))", "Some(Cents(3))"]);
     two.finish().await;
 }
 

@@ -94,7 +94,10 @@ pub(super) fn event<V: Event>(record: &EventRecord, is_given: bool) -> Result<()
     }
     for event in &events {
         let (schema, bytes) = (event.schema(), encode(event)?);
-        if current && bytes != written.payload {
+        if current
+            && bytes != written.payload
+            && event.encode_oldest().is_ok_and(|it| it.1 != written.payload)
+        {
             return Err(format!(
                 "{} does not decode to itself: it was stored as \"{}\", but the decoded event \
                  encodes to \"{}\".\n{LOST_FIELD_HINT} {HASH_ORDER_HINT}",

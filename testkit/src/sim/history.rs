@@ -325,9 +325,10 @@ impl<'a, E: EventSourced> JournalModel<'a, E> {
             return Fits::Events;
         }
         let same = |(event, stored): (&E::Event, &&NewEvent)| {
-            let schema = event.schema();
-            let named = (schema.name, schema.version) == (&*stored.name, stored.schema_version);
-            named && event.encode().is_ok_and(|payload| payload == stored.payload)
+            event.schema().name == &*stored.name
+                && event.encode_oldest().is_ok_and(|(version, payload)| {
+                    (version, &payload) == (stored.schema_version, &stored.payload)
+                })
         };
         let events = decided.events.len() == written.len();
         if !events || !decided.events.iter().zip(&written).all(same) {

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use duractor::NodeBuilder;
+use duractor::{Node, NodeBuilder};
 use tokio::time::{Instant, sleep};
 
 use super::world::{App, World};
@@ -87,13 +87,14 @@ impl World {
         let mut ids = inner.ids();
         let first = self.rng().index(ids.len());
         ids.rotate_left(first);
+        let version = format!("{}.0.0", number + 1);
+        let version = app(Node::builder(""), self).ranked_version(&version);
         for id in ids {
-            let version = format!("{}.0.0", number + 1);
             inner.log_step(62, || format!("node {id} is upgraded to version {version}"));
             inner.shut_down(id).await;
             // A process that is still starting does not shut down.
             inner.stop(id, Stop::Killed);
-            inner.upgrades.lock().apps.insert(id, (version, app.clone()));
+            inner.upgrades.lock().apps.insert(id, (version.clone(), app.clone()));
             if inner.broken.lock().down.contains(&id) && !inner.is_ending() {
                 continue;
             }

@@ -283,7 +283,10 @@ impl Site for Inner {
     }
 
     fn host(self: &Arc<Self>, builder: NodeBuilder, process: &Process) -> NodeBuilder {
-        let upgraded = self.upgrades.lock().apps.get(&process.node).map(|it| it.1.clone());
+        let upgraded = self.upgrades.lock().apps.get(&process.node).cloned();
+        let (version, upgraded) = upgraded.unzip();
+        let program = version.and_then(|it| it.split('.').next()?.parse().ok());
+        self.place(process.node).sim().set_program(program.unwrap_or(1));
         upgraded.as_ref().unwrap_or(&self.setup.app)(builder, &World { inner: self.clone() })
     }
 }

@@ -92,6 +92,12 @@ impl SimEnv {
         }
     }
 
+    /// Names the program that the machine runs from now on. A node whose program has changed compares
+    /// its snapshots with a replay. Without a program, it never does.
+    pub fn set_program(&self, program: u64) {
+        *self.offload.program.lock() = Some(program);
+    }
+
     /// Returns the seed from which the environment is derived.
     #[must_use]
     pub fn seed(&self) -> u64 {
@@ -283,6 +289,7 @@ struct Inline {
     workers: Mutex<Vec<AbortHandle>>,
     stall: Arc<Stall>,
     exhausted_until: Mutex<Option<Instant>>,
+    program: Mutex<Option<u64>>,
 }
 
 /// A pause of the workers.
@@ -329,6 +336,10 @@ impl Offload for Inline {
         let mut workers = self.workers.lock();
         workers.retain(|worker| !worker.is_finished());
         workers.push(worker);
+    }
+
+    fn program(&self) -> Option<u64> {
+        *self.program.lock()
     }
 
     fn memory(&self) -> Option<Memory> {

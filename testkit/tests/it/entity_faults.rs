@@ -237,7 +237,7 @@ entity!(
 #[test]
 fn state_must_decode() {
     let message = failure_message(|| EntityTestKit::new(Unreadable::default()));
-    assert_mentions(&message, &["the state at revision 0 does not survive", "`untagged`"]);
+    assert_mentions(&message, &["cannot be stored", "field `number`", "`untagged`"]);
 }
 
 /// A state whose encoded total is one too high.
@@ -370,10 +370,10 @@ fn command_must_survive_encoding() {
 fn reply_must_survive_encoding() {
     let mut kit = EntityTestKit::builder(Wire).without(Check::Commands).start();
     let message = failure_message(|| kit.run(Ask { by: Half(1) }));
-    let parts = ["the reply to \"Ask\" version 1 does not survive", "replied 2, decoded 4"];
+    let parts = ["the reply to \"Ask\" version 1 does not survive", "replied 4, decoded 8"];
     assert_mentions(&message, &parts);
     let mut kit = EntityTestKit::builder(Wire).without_checks().start();
-    assert_eq!(kit.run(Ask { by: Half(1) }).reply()[&1], Half(1));
+    assert_eq!(kit.run(Ask { by: Half(1) }).reply()[&1], Half(2));
 }
 
 entity!(

@@ -98,8 +98,20 @@ fn incompatible_upgrades_are_caught() {
     upgraded(|| V1, || V2, true).passed();
     upgraded(|| V1, || V2, false).passed();
     assert_violation(&upgraded(|| V1, || Reshaped, false), "changed incompatibly");
-    assert_violation(&upgraded(|| V1, || Doubling, true), "differs from the state replayed");
     assert_violation(&upgraded(|| V2, || V1, false), "account/ann cannot be recovered");
+}
+
+#[test]
+fn changed_apply_reaches_an_entity_with_a_snapshot_in_both_directions() {
+    passes(Sim::new(running(|| V1)), 2, async |world: World| {
+        for _ in 0..4 {
+            deposit::<V1>(&world, "ann").await.unwrap();
+        }
+        world.upgrade(running(|| Doubling)).await;
+        assert_eq!(deposit::<Doubling>(&world, "ann").await.unwrap(), 50);
+        world.upgrade(running(|| V1)).await;
+        assert_eq!(deposit::<V1>(&world, "ann").await.unwrap(), 30);
+    });
 }
 
 #[test]

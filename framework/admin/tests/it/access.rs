@@ -14,7 +14,11 @@ fn allowed(method: &str, path: &str) -> &'static [&'static str] {
         }
         "get" if ends_with(&["{key}/state", "{key}/events"]) => &["payloads"],
         "get" if ends_with(&["/export", "/query/events", "/divergent"]) => &["payloads"],
-        "post" if ends_with(&["/import", "/switchover", "/promote", "/follow"]) => &["admin"],
+        "post"
+            if ends_with(&["/import", "/rollback-check", "/switchover", "/promote", "/follow"]) =>
+        {
+            &["admin"]
+        }
         // None of these users is an admin who may also read payloads.
         "post" if ends_with(&["/peer"]) => &[],
         "get" => &["viewer", "payloads", "operator", "admin"],

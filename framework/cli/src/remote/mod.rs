@@ -17,6 +17,7 @@ pub(crate) mod operations;
 pub(crate) mod paging;
 pub(crate) mod projections;
 pub(crate) mod query;
+mod rollback;
 mod services;
 pub(crate) mod site;
 pub(crate) mod sources;

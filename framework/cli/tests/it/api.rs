@@ -146,8 +146,27 @@ async fn every_operation_of_the_api_has_a_working_command() {
     let mut events = first.command("events --json --count 1").spawn().unwrap();
     let mut notes = BufReader::new(events.stderr.take().unwrap()).lines();
     timeout(PATIENCE, notes.next_line()).await.unwrap().unwrap().unwrap();
+    // The last release's CLI lacks the newer commands, and needs a field that erasures have lost.
+    let is_released = std::env::var_os("RELEASED_CLI").is_some();
+    let check = async |command: &str, code, text: &str| {
+        let ran = first.run(command).await;
+        let is_unknown = ["unrecognized subcommand", "unexpected argument", "`missed_projections`"]
+            .iter()
+            .any(|it| ran.stderr.contains(it));
+        if !(is_released && is_unknown) {
+            ran.exits(code).says(text);
+        }
+    };
     for (command, code, text) in COMMANDS {
-        first.run(command).await.exits(*code).says(text);
+        check(command, *code, text).await;
+    }
+
+    let other = r#"{"kind":"other","subject":{"state":{"version":1}},"shape":{"root":"unit"}}"#;
+    for (text, code, expected) in
+        [(other, 7, "lacks its kind"), ("[package]", 5, "not a schema file")]
+    {
+        fs::write(first.dir.path().join("schemas.jsonl"), text).unwrap();
+        check("rollback-check schemas.jsonl", code, expected).await;
     }
 
     drop(guard);
@@ -172,7 +191,7 @@ async fn every_operation_of_the_api_has_a_working_command() {
         .filter(|it| !it.contains("/site/verification") && !it.ends_with("/site/peer"))
         .filter(|it| !used.lock().unwrap().iter().any(|request| is_call_of(it, request)))
         .collect();
-    assert!(unused.is_empty(), "no command uses {unused:?}");
+    assert!(is_released || unused.is_empty(), "no command uses {unused:?}");
 
     check_bundle(first).await;
     join_all(nodes[..2].iter().map(Served::kill)).await;

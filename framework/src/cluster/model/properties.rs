@@ -51,6 +51,23 @@ impl Properties {
     pub fn version(&self) -> Option<Version> {
         self.version.parse().ok()
     }
+
+    /// Returns the rank of the application's types, which the version's build metadata has. A node
+    /// without one counts as the oldest.
+    pub(crate) fn rank(&self) -> Option<[u32; 2]> {
+        let (events, commands) = self.version.rsplit_once(RANK)?.1.split_once('.')?;
+        Some([events.parse().ok()?, commands.parse().ok()?])
+    }
+}
+
+/// What precedes the rank in a version.
+const RANK: &str = "types.";
+
+/// Adds the rank of an application's types to its version, which may be empty.
+pub(crate) fn ranked(version: &str, [events, commands]: [u32; 2]) -> String {
+    let version = if version.is_empty() { "0.0.0" } else { version };
+    let separator = if version.contains('+') { '.' } else { '+' };
+    format!("{version}{separator}{RANK}{events}.{commands}")
 }
 
 /// The timing settings that must be the same on all nodes.

@@ -160,6 +160,11 @@ impl Placement {
             let version = |node: &NodeId| -> Option<Version> { site(node)?.properties.version() };
             let newest = able.iter().map(version).max().flatten();
             narrow(&|node| version(node) == newest);
+        } else {
+            // An older release may be unable to read what a newer one writes, or to execute its commands.
+            let rank = |node: &NodeId| site(node)?.properties.rank();
+            let newest = able.iter().map(rank).max().flatten();
+            narrow(&|node| rank(node) == newest);
         }
         match self.affinity.get(&shard) {
             Some(Affinity::Nodes(nodes)) => {

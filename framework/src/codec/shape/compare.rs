@@ -98,6 +98,9 @@ impl Comparison<'_> {
         }
         match (was, is) {
             (Type::Unknown, _) | (_, Type::Unknown) => Ok(()),
+            // Postcard cannot have stored such a value, and JSON is the same with the wrapper.
+            (Type::Any, Type::Json) => Ok(()),
+            (Type::Map(key, _), Type::Json) if **key == Type::Any => Ok(()),
             (Type::Option(old), Type::Option(new)) | (Type::Seq(old), Type::Seq(new)) => {
                 self.types(old, new)
             }

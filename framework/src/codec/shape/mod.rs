@@ -4,6 +4,7 @@ pub(crate) mod compare;
 pub(super) mod json_schema;
 pub(crate) mod layout;
 mod model;
+pub(super) mod narrow;
 pub(crate) mod parse;
 mod probe;
 pub(crate) mod render;

@@ -1,6 +1,9 @@
 //! The description of an encoded type.
 
-use std::fmt::{self, Write};
+use std::{
+    collections::BTreeSet,
+    fmt::{self, Write},
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -134,6 +137,12 @@ impl Shape {
         Self { root: Type::Unknown, types: Vec::new(), sorted: false }
     }
 
+    /// Returns a shape that is compatible only with one that has the same labels.
+    pub(crate) fn labelled(labels: &BTreeSet<String>) -> Self {
+        let label = Vec::from_iter(labels.iter().map(String::as_str)).join(", ");
+        Self { root: Type::Enum(vec![Member::new(&label, Type::Empty)]), ..Self::unknown() }
+    }
+
     /// Returns the shape of a payload whose only field is a value of this shape.
     pub(crate) fn into_payload(self) -> Self {
         Self { root: Type::Tuple(vec![self.root]), ..self }
@@ -154,6 +163,41 @@ impl Shape {
     /// Returns whether every part of the type could be traced.
     pub(crate) fn is_complete(&self) -> bool {
         !self.contains(|ty| *ty == Type::Unknown)
+    }
+
+    /// Returns whether any part is, or may have to be, encoded as JSON.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_json(&self) -> bool {
+        self.contains(|ty| matches!(ty, Type::Any | Type::Json))
+    }
+
+    /// Returns the path of the first part that needs a self-describing format.
+    pub(crate) fn unstorable_part(&self) -> Option<String> {
+        let mut seen = BTreeSet::new();
+        let mut rest = vec![(&self.root, String::new())];
+        while let Some((ty, path)) = rest.pop() {
+            let within = |name: &dyn fmt::Display| match path.is_empty() {
+                true => name.to_string(),
+                false => format!("{path}.{name}"),
+            };
+            match ty {
+                Type::Any => return Some(path),
+                Type::Option(inner) | Type::Seq(inner) => rest.push((inner, path)),
+                Type::Map(key, value) => rest.extend([(&**value, path.clone()), (&**key, path)]),
+                Type::Tuple(items) => {
+                    rest.extend(items.iter().enumerate().rev().map(|(at, ty)| (ty, within(&at))))
+                }
+                Type::Struct(members) | Type::Enum(members) => {
+                    rest.extend(members.iter().rev().map(|it| (&it.ty, within(&it.name))))
+                }
+                Type::Ref(index) if seen.insert(*index) => {
+                    rest.extend(self.types.get(*index).map(|named| (&named.ty, path)))
+                }
+                _ => {}
+            }
+        }
+        None
     }
 
     /// Follows references to the type that determines the encoding.

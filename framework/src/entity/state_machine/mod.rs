@@ -51,6 +51,7 @@ use self::{
 };
 use crate::{
     codec::CodecError,
+    codec::{Schema, escape::has_ignorable},
     entity::{
         backlog::Backlogs,
         context::Context,
@@ -133,6 +134,8 @@ pub(crate) struct StateMachine {
     /// Whether the entity requested a snapshot during that save or during replay. It is taken
     /// afterwards.
     snapshot_deferred: bool,
+    /// Whether the state lacks fields of a newer release, which would trust a snapshot of it.
+    pub(crate) has_ignored_fields: bool,
     /// Allocated by the first change to a timer.
     pub(crate) timers: Option<Box<Timers>>,
     /// The journal's current backpressure, if any.
@@ -217,6 +220,7 @@ impl StateMachine {
             latest_time: Timestamp::default(),
             saving: false,
             snapshot_deferred: false,
+            has_ignored_fields: false,
             timers: None,
             shortage: None,
             lacks_lease: false,
@@ -242,6 +246,9 @@ impl StateMachine {
         let origin = self.observe(rules, event);
         self.share_metadata(rules, event);
         let NewEvent { name, schema_version, payload, .. } = event;
+        let is_older = |known: &Schema| known.name == &**name && known.version < *schema_version;
+        self.has_ignored_fields |=
+            has_ignorable(payload) && rules.entity.event_schemas().iter().any(is_older);
         self.snapshot_deferred |=
             self.state.replay(name, *schema_version, payload, at, origin.as_ref())?;
         self.context.revision = seq;

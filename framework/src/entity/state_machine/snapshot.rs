@@ -56,9 +56,17 @@ impl StateMachine {
         Ok((bytes, state))
     }
 
+    /// Returns a hash of the state that a snapshot would preserve.
+    pub(crate) fn stored_digest(&self, rules: &Rules) -> Option<u64> {
+        catch_unwind(AssertUnwindSafe(|| self.round_trip(rules).ok()?.1.digest())).ok()?
+    }
+
     /// Completes the snapshot of an encoded state.
     pub(super) fn image(&mut self, rules: &Rules, state: &[u8]) -> Option<Bytes> {
         self.snapshot_at = self.seq();
+        if self.has_ignored_fields && !self.is_deleted() && !planted!(IgnoredFieldsSnapshotted) {
+            return None;
+        }
         let generation = rules.generations.get(&rules.settings.state_version).copied();
         let image =
             image::encode(generation, state, &self.window.store(&rules.bounds()), &self.meta);

@@ -39,19 +39,23 @@ impl Event for Added {
 }
 
 macro_rules! command {
-    ($name:ident) => {
+    ($name:ident, |$byte:pat_param| $decoded:expr, |$it:pat_param| $encoded:expr) => {
         impl Command for $name {
             type Reply = u64;
             const NAME: &'static str = stringify!($name);
             const VERSION: u16 = 1;
 
             fn encode(&self) -> Result<Bytes, CodecError> {
-                Ok(Bytes::new())
+                let $it = self;
+                Ok(vec![$encoded].into())
             }
 
-            fn decode(version: u16, _: &[u8]) -> Result<Self, CodecError> {
+            fn decode(version: u16, payload: &[u8]) -> Result<Self, CodecError> {
                 assert_ne!(version, 13, "unlucky");
-                Err(CodecError::UnknownName { name: String::new() })
+                let &[$byte] = payload else {
+                    return Err(CodecError::UnknownName { name: String::new() });
+                };
+                Ok($decoded)
             }
         }
     };
@@ -60,9 +64,9 @@ macro_rules! command {
 pub(crate) struct Add(pub(crate) u8);
 pub(crate) struct AddAndLeave(pub(crate) u8);
 pub(crate) struct Get;
-command!(Add);
-command!(AddAndLeave);
-command!(Get);
+command!(Add, |by| Add(by), |it| it.0);
+command!(AddAndLeave, |by| AddAndLeave(by), |it| it.0);
+command!(Get, |_| Get, |_| 0);
 
 impl EventSourced for Sum {
     const KIND: &'static str = "sum";

@@ -3,7 +3,10 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::codec::{CodecError, command::Command};
+use crate::codec::{
+    CodecError,
+    command::{Command, transmitted},
+};
 
 /// An encoded command. This type is stored, so its fields must stay in this order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,21 +18,15 @@ pub(crate) struct Call {
 
 impl Call {
     pub(crate) fn of<C: Command>(command: &C) -> Result<Self, CodecError> {
-        let payload = command.encode()?;
-        Ok(Self { command: C::NAME.to_owned(), version: C::VERSION, payload })
+        let (version, payload) = command.encode_oldest()?;
+        Ok(Self { command: C::NAME.to_owned(), version, payload })
     }
 
     /// Encodes a command for storage and verifies that it decodes. Otherwise its receiver could
     /// never execute it.
     pub(crate) fn for_storage<C: Command>(command: &C) -> Result<Self, CodecError> {
-        let call = Self::of(command)?;
-        match C::decode(C::VERSION, &call.payload) {
-            Ok(_) => Ok(call),
-            Err(error) => {
-                let reason = format!("the encoded command cannot be decoded: {error}");
-                Err(CodecError::Encode { name: C::NAME.to_owned(), reason })
-            }
-        }
+        let (_, version, payload) = transmitted(command)?;
+        Ok(Self { command: C::NAME.to_owned(), version, payload })
     }
 }
 

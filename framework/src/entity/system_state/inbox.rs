@@ -30,8 +30,6 @@ const REPLY_AGE_MS: u64 = 24 * 60 * 60 * 1000;
 /// The kind of the senders that stand for a broker's partitions. Such a sender has a reply only if
 /// its newest record was abandoned.
 pub(crate) const SOURCE_KIND: &str = "duractor.source";
-/// The kind of the entity that lists the sources.
-pub(crate) const SOURCE_NAMES_KIND: &str = "duractor.sources";
 
 /// The newest delivery from one sender. This type is stored, so its fields must stay in this order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

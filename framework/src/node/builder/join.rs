@@ -77,7 +77,7 @@ fn is_catching_up(cluster: &Cluster) -> bool {
 
 /// The cluster that a node starts and joins.
 pub(super) struct ClusterSetup {
-    config: Config,
+    pub(super) config: Config,
     bootstrap: bool,
 }
 

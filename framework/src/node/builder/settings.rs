@@ -1,10 +1,13 @@
 //! Builder methods that pass a setting to one service.
 
 use std::sync::Arc;
+use std::{mem::take, path::PathBuf};
 
 use super::NodeBuilder;
 use crate::{
     cluster::ClusterError,
+    cluster::model::properties::ranked,
+    codec::{catalog::rank, stored_name::StoredName},
     config::{
         ErasureSection, SiteSection,
         ignored::{Applied, check_environment},
@@ -14,7 +17,7 @@ use crate::{
         coordination::{CoordinationService, SessionOptions},
         erasure::ErasureService,
         leader::{Forward, LeaderService},
-        schemas::SchemaService,
+        schemas::{SchemaFile, SchemaService},
         site::SiteService,
     },
 };
@@ -29,11 +32,39 @@ impl NodeBuilder {
     /// once a node has started with it.
     ///
     /// If the error is about a `reply_version` without an upcast, the node starts, and quarantines
-    /// the workflows that hold such replies. After [`RenamedKind`](crate::NodeError::RenamedKind), it
-    /// starts with the new kind empty.
+    /// the workflows that hold such replies.
     pub fn accept_shape(mut self, fingerprint: u64) -> Self {
         self.services.get_mut::<SchemaService>().accepted.insert(fingerprint);
         self
+    }
+
+    /// Declares that nothing needs the data that is stored under a name, which this release lacks.
+    ///
+    /// A node [refuses](crate::NodeError::MissingNames) a release that lacks a stored name and adds
+    /// another, because that may be a rename. No data is deleted, so a rollback finds it again. You can
+    /// remove the call once every deployment has started with it.
+    pub fn retire(mut self, name: StoredName) -> Self {
+        self.services.get_mut::<SchemaService>().retired.insert(name);
+        self
+    }
+
+    /// Returns a check of all that this builder has registered against the file at `path`. It fails
+    /// for the changes with which the node would refuse to start.
+    pub fn schema_file(mut self, path: impl Into<PathBuf>) -> SchemaFile {
+        self.services.0.iter().for_each(|service| service.declare(&mut self.declared));
+        let (mut file, service) = (SchemaFile::new(path), self.services.get_mut::<SchemaService>());
+        (file.accepted, file.retired) = (take(&mut service.accepted), take(&mut service.retired));
+        file.shapes = self.declared.shapes;
+        file
+    }
+
+    /// Adds to a `node.version` what tells this release from those with other events or commands.
+    ///
+    /// Shards prefer the nodes with the newest types as their leaders. [`Node::clustered`](crate::Node::clustered)
+    /// arranges that. If you start a [`Cluster`](crate::cluster::Cluster) yourself, give it this version.
+    #[must_use]
+    pub fn ranked_version(&self, version: &str) -> String {
+        ranked(version, rank(&self.declared.shapes))
     }
 
     /// Sets the transport that forwards calls to the leader. Defaults to the cluster's links.

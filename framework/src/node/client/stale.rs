@@ -46,7 +46,7 @@ impl<E: Handle<C>, C: Command> ClientAsk<E, C> {
         let Self { entity: ClientRef { client, id, .. }, command, timeout, options } = self;
         let Client { inner, preferred } = client;
         let call = Call::of(&command).map_err(AskError::Codec)?;
-        let payload = StaleRead { call }.encode().map_err(AskError::Codec)?;
+        let payload = StaleRead { call }.encode_oldest().map_err(AskError::Codec)?;
         let read = async |at: &Arc<Inner>, entity: &EntityId, limit: Duration| {
             let until = deadline(limit);
             let shard = at.map.of(entity);

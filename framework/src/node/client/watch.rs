@@ -97,7 +97,7 @@ impl Connection for Watched {
 
     fn ask(&self, read: Read, tries: (bool, Instant)) -> BoxFuture<'_, Result<Reply, AskError>> {
         Box::pin(async move {
-            let payload = read.encode().map_err(AskError::Codec)?;
+            let payload = read.encode_oldest().map_err(AskError::Codec)?;
             let options = Options::default();
             let outgoing = Outgoing::of::<Read>(&self.id, &payload, &options);
             let reply = self.inner.send(&outgoing, None, tries).await?;

@@ -23,6 +23,7 @@ mod permit;
 mod persisting;
 mod post_commit;
 mod realign;
+pub(crate) mod recheck;
 mod remote_backlog;
 mod replay;
 mod replica_state;

@@ -130,7 +130,7 @@ async fn revision_at(
 
 /// Replays the events up to `to`. A deletion or a whole state makes up for earlier events that are
 /// missing or unreadable.
-async fn replay_to(
+pub(super) async fn replay_to(
     mailbox: &Mailbox,
     mut core: Box<StateMachine>,
     to: Seq,

@@ -153,6 +153,7 @@ impl Incarnation {
         let task_guard = Task::begin(&self.mailbox);
         let generation = self.generation;
         let epoch = self.ownership_epoch.epoch;
+        let in_flight = self.mailbox.kind.saves.lock().clone();
         spawn(Box::pin(async move {
             let mailbox = &task_guard.0;
             let cleanup = match was_deleted {
@@ -165,7 +166,9 @@ impl Incarnation {
                 true => shared.snapshots.save(vec![snapshot.clone()], retention),
                 false => shared.snapshots.save_batched(vec![snapshot.clone()], retention),
             };
-            match saving.await {
+            let saved = saving.await;
+            drop(in_flight);
+            match saved {
                 Ok(saved) => {
                     tracing::debug!(entity = %mailbox.id, %seq, "snapshot saved");
                     if let Some(saved) = saved.first() {

@@ -4,6 +4,7 @@
 //! detects deleted events that no snapshot covers.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::Ordering::Relaxed;
 
 use duractor_journal::Seq;
 use duractor_snapshot::{Criteria, Snapshot, SnapshotError};
@@ -25,6 +26,31 @@ pub(super) async fn load(mailbox: &Mailbox) -> (Box<StateMachine>, bool) {
 
 /// Like [`load`], among the snapshots at or before a sequence number.
 pub(super) async fn load_up_to(mailbox: &Mailbox, seq: Seq) -> (Box<StateMachine>, bool) {
+    let (core, may_have_others) = load_stored(mailbox, seq).await;
+    let is_distrusted = mailbox.kind.distrusts_snapshots.load(Relaxed);
+    if is_distrusted && is_replaceable(mailbox, &core).await {
+        return (deletion::initial(mailbox, Seq::ZERO, Default::default()), false);
+    }
+    (core, may_have_others)
+}
+
+/// Returns whether a replay of all events can take the place of a snapshot, now and later.
+pub(super) fn is_replaceable<'a>(
+    mailbox: &'a Mailbox,
+    core: &StateMachine,
+) -> impl Future<Output = bool> + use<'a> {
+    let keeps_events =
+        !mailbox.kind.settings().delete_events && core.meta().last_deletion().is_none();
+    let seq = core.seq();
+    async move {
+        let head = || mailbox.kind.shared.journal.head(&mailbox.id);
+        keeps_events
+            && head().await.is_ok_and(|it| it.deleted_to == Seq::ZERO && it.last_seq >= seq)
+    }
+}
+
+/// Like [`load_up_to`], even if the kind distrusts its snapshots.
+pub(super) async fn load_stored(mailbox: &Mailbox, seq: Seq) -> (Box<StateMachine>, bool) {
     let mut newest = Some(seq);
     loop {
         let found = read(mailbox, newest).await;

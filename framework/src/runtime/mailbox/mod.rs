@@ -163,6 +163,10 @@ pub(crate) struct EntityRegistry {
     /// The number of entities that the node's memory budget allows.
     pub(crate) capacity: AtomicUsize,
     pub(crate) shadows: ReplicaCache,
+    /// Whether entities recover from their events where they can, because `apply` has changed.
+    pub(crate) distrusts_snapshots: AtomicBool,
+    /// Each save of a snapshot holds a clone, so that one can wait for those that have begun.
+    pub(crate) saves: Mutex<Arc<()>>,
     pub(crate) spares: SpareActors,
     idle: Mutex<IdleTracker<Mailbox>>,
 }
@@ -261,6 +265,8 @@ impl EntityRegistry {
             active: AtomicUsize::new(0),
             capacity: AtomicUsize::new(usize::MAX),
             shadows: ReplicaCache::default(),
+            distrusts_snapshots: AtomicBool::new(false),
+            saves: Mutex::default(),
             spares: SpareActors::default(),
             idle: Mutex::new(IdleTracker::new()),
         })

@@ -99,6 +99,8 @@ names! {
     BACKUP_UPLOADED = "duractor_backup_uploaded_bytes_total":
         "Bytes of data that this node has written to the backup location.";
 
+    KINDS_REBUILT = "duractor_kinds_rebuilt_total":
+        "Times that a kind was rebuilt, because a snapshot differed from a replay of its events.";
     NODE_FAILED = "duractor_node_failed": "1 if the node has stopped and must be restarted.";
     LINEAGE = "duractor_lineage": "The number of the data's lineage; 0 for the original one.";
     WORK_PAUSED = "duractor_work_paused":

@@ -16,7 +16,6 @@ mod progress;
 mod publisher;
 mod reader;
 mod receiver;
-mod renames;
 mod source;
 mod window;
 mod worker;
@@ -31,6 +30,11 @@ pub use self::{
 };
 pub(crate) use self::{progress::SourceProgress, worker::workers};
 use crate::{
+    codec::{
+        Shape,
+        catalog::{NO_KIND, Role, Subject},
+        declare::declared,
+    },
     runtime::{
         error::NodeError,
         inbound::RateLimit,
@@ -47,7 +51,10 @@ pub(crate) struct BrokerService {
 impl Service for BrokerService {
     fn declare(&self, node: &mut Declarations) {
         node.kind(SourceProgress);
-        node.kind(renames::SourceNames);
+        node.shapes.extend(self.sources.iter().map(|source| {
+            let subject = Subject::Source { name: source.name.clone() };
+            declared(NO_KIND, subject, Shape::of::<()>(), Role::Payload)
+        }));
         node.state(metrics::LocalSources::new(self.sources.clone()));
         node.command(ClientAccess::Denied, RateLimit::Counted, receiver::answer);
         node.metrics.push(metrics::collect);

@@ -15,7 +15,6 @@ use super::{
     progress::{Attached, Checkpoint, Cursor, Order, Partition, View},
     reader::{INTERVAL, RECONNECT, Reader},
     receiver::{brief, sender_id},
-    renames,
     source::Source,
 };
 use crate::{
@@ -90,14 +89,7 @@ async fn discover(node: &Attached, index: u32, known: u32) -> Result<u32, BoxErr
     if count <= known {
         return Ok(count);
     }
-    let former = renames::enlist(node).await?;
     let mut view = node.order(None, None).await?;
-    if view.partitions.is_empty() {
-        let partitions = renames::inherited(node, &former, count).await?;
-        if !partitions.is_empty() {
-            view = node.order(Some(Order::Begin { partitions, is_skipping: true }), None).await?;
-        }
-    }
     loop {
         // Only the partitions that the topic has at first skip their records, and begin together.
         let is_skipping = source.starts_at_end && view.partitions.is_empty();

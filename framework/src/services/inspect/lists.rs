@@ -15,6 +15,7 @@ use super::{
         SingletonInfo, TransactionInfo,
     },
     owner,
+    rollback::{ReleaseTypes, RollbackObstacle},
     scan::MAX_GAPS,
     wire::Query,
 };
@@ -63,6 +64,18 @@ impl Inspector {
     /// Scans for up to `limit` pending calls to activities, like [`abandoned`](Self::abandoned).
     pub async fn calls(&self, from: Cursor, limit: usize) -> Scanned<CallInfo> {
         self.scan((from, limit), |from, limit| Query::Calls { from, limit }).await
+    }
+
+    /// Scans for up to `limit` entities that an earlier release could not run, for about 2 seconds
+    /// at most. A complete scan reads the events of every kind whose events differ in that release.
+    pub async fn rollback_obstacles(
+        &self,
+        release: &ReleaseTypes,
+        from: Cursor,
+        limit: usize,
+    ) -> Scanned<RollbackObstacle> {
+        let query = |from, limit| Query::Rollback { from, limit, release: release.0.clone() };
+        self.scan((from, limit), query).await
     }
 
     /// Scans for up to `limit` locks and semaphores that have holders or waiters, for about
@@ -123,8 +136,9 @@ impl Inspector {
     async fn scan<T: DeserializeOwned>(
         &self,
         start: (Cursor, usize),
-        query: fn(Cursor, usize) -> Query,
+        query: impl Fn(Cursor, usize) -> Query + Sync,
     ) -> Scanned<T> {
+        let query = &query;
         let step = |from: Cursor, limit| async move {
             self.read(from.shard, query(from, limit)).await?.parse()
         };

@@ -11,6 +11,7 @@ mod lists;
 mod model;
 mod owner;
 mod redaction;
+mod rollback;
 mod scan;
 mod search;
 mod stored;
@@ -26,6 +27,7 @@ pub use self::{
         SingletonInfo, StateInfo, TenantInfo, TransactionInfo, WorkInfo,
     },
     redaction::redact,
+    rollback::{InvalidSchemaFile, ReleaseTypes, RollbackObstacle},
     search::{FoundEvent, Search, SearchPage},
 };
 pub(crate) use self::{

@@ -15,6 +15,7 @@ use super::{
         TransactionInfo, WorkInfo,
     },
     redaction::redact,
+    rollback::Rollback,
     scan::{self, Visit},
     stored,
     wire::{InspectShard, Query, Reply},
@@ -44,6 +45,7 @@ use crate::{
     services::{
         coordination::{Holding, Inspect, Locks, Permits, Semaphores},
         schedule::{Schedules, occurrences},
+        schemas::StoredSchemas,
         singleton::AllSingletons,
     },
 };
@@ -104,6 +106,12 @@ pub(super) async fn answer(
         Query::Calls { from, limit } => {
             let wanted = |entity: &EntityId| !is_reserved(entity.kind());
             Reply::of(&scan::step(journal, (from, limit), wanted, |it| calls(shared, it)).await?)
+        }
+        Query::Rollback { from, limit, release } => {
+            let rollback = Rollback::new(StoredSchemas::of(shared).await?.0, release);
+            let wanted = |entity: &EntityId| !is_reserved(entity.kind());
+            let visit = |entity| rollback.visit(shared, entity);
+            Reply::of(&scan::step(journal, (from, limit), wanted, visit).await?)
         }
         Query::ChangeCall { entity, number, change } => {
             let kind = registry(shared, &entity)?;

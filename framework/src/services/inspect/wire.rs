@@ -13,7 +13,12 @@ use super::{
     cursor::Cursor,
     model::{CallChange, EventRange},
 };
-use crate::{Command, codec::json::Json, entity::error::AskError, runtime::failing_work::WorkName};
+use crate::{
+    Command,
+    codec::{catalog::Entry, json::Json},
+    entity::error::AskError,
+    runtime::failing_work::WorkName,
+};
 
 /// A query about one shard. It is addressed to the shard's wakeup index, the only entity known to
 /// be in every shard.
@@ -61,6 +66,8 @@ pub(super) enum Query {
     EndWork { entity: EntityId, work: WorkName, reason: String },
     /// The number of discarded deliveries.
     Discard { entity: EntityId, number: Option<u64> },
+    /// `Scanned<RollbackObstacle>`.
+    Rollback { from: Cursor, limit: usize, release: Vec<Entry> },
 }
 
 /// The number of each tenant's entities in a part of a shard.

@@ -244,8 +244,8 @@ impl Leader {
 }
 
 fn encoded<C: Command>(command: &C) -> Result<LeaderCall, LeaderError> {
-    let payload = command.encode()?;
-    Ok(LeaderCall { name: C::NAME.to_owned(), version: C::VERSION, payload })
+    let (version, payload) = command.encode_oldest()?;
+    Ok(LeaderCall { name: C::NAME.to_owned(), version, payload })
 }
 
 /// Work started under a leadership.

@@ -54,7 +54,7 @@ use crate::{
 ///
 ///     async fn project(&self, chunk: Chunk<Deposited>, _: &Singleton) -> Result<(), BoxError> {
 ///         let large = chunk.events.into_iter().filter(|one| one.event.cents >= 1_000_000);
-///         self.0.lock().extend(large.map(|one| one.key));
+///         self.0.lock().unwrap().extend(large.map(|one| one.key));
 ///         Ok(())
 ///     }
 /// }
@@ -70,7 +70,7 @@ use crate::{
 /// ```
 pub trait Projection: Send + Sync + 'static {
     /// The projection's name, which must be unique among singletons and projections. Its position
-    /// is stored under this name, so renaming it restarts it from the first event.
+    /// is stored under this name, so a node [refuses](crate::NodeBuilder::retire) a rename.
     const NAME: &'static str;
     /// The kind of entity whose events are projected. It must be registered. If it deletes events,
     /// it waits for the projection, but events that it deleted earlier are never delivered.

@@ -29,6 +29,7 @@ pub(crate) mod files;
 mod handle;
 mod handled;
 mod history;
+mod ignored;
 pub(crate) mod inventory;
 mod metrics;
 mod missed;
@@ -94,6 +95,7 @@ impl Service for ProjectionService {
         node.kind(inventory::Inventories);
         node.state(files::DataDir::default());
         node.singleton_names.extend(self.plans.iter().map(Plan::worker_name));
+        node.shapes.extend(self.plans.iter().map(Plan::shape));
         node.command(ClientAccess::AllEntities, RateLimit::Counted, owner::inbound);
         node.metrics.push(metrics::collect);
     }

@@ -1,8 +1,11 @@
 //! A projection with its types erased, so that the workers are compiled once.
 
+use std::collections::BTreeSet;
 use std::panic::AssertUnwindSafe;
 
-use duractor_journal::{EntityId, EventRecord, Position, Seq, encryption::KeyUsage};
+use duractor_journal::{
+    EntityId, EventRecord, Position, Seq, encryption::KeyUsage, follow::Filter,
+};
 use futures_util::{FutureExt, future::BoxFuture};
 
 use super::{
@@ -12,6 +15,12 @@ use super::{
     spec::{FailurePolicy, ProjectionSpec},
 };
 use crate::{
+    codec::{
+        Shape,
+        catalog::{Declared, Key, NO_KIND, Role, Subject},
+        declare::declared,
+        escape::has_ignorable,
+    },
     entity::{erased_effect::panic_text, metadata::Metadata},
     runtime::readers::Reader,
     services::{
@@ -34,6 +43,9 @@ pub(crate) struct Plan {
     /// Whether each deletion and erasure needs a batch of its own.
     pub(super) is_chunked: bool,
     pub(super) allows_late_flush: bool,
+    /// The versions of events that this release knows, and whether any of them is not the first.
+    pub(super) events: BTreeSet<Key>,
+    pub(super) has_added_fields: bool,
     pub(super) sink: Box<dyn DynSink>,
 }
 
@@ -46,7 +58,12 @@ impl Plan {
         let mut filter = spec.query.filter();
         filter.always.push(notice::EVENT.to_owned());
         let reader = Reader { name, version, kinds, filter, is_local };
+        let shapes = spec.query.kinds.iter().flat_map(|kind| (kind.shapes)());
+        let events: BTreeSet<_> = shapes.map(|shape| shape.key).collect();
+        let is_later = |key: &Key| matches!(key.subject, Subject::Event { version: 2.., .. });
         Self {
+            has_added_fields: events.iter().any(is_later),
+            events,
             reader,
             on_failure: spec.on_failure,
             allows_missed_events: spec.allows_missed_events,
@@ -54,6 +71,32 @@ impl Plan {
             allows_late_flush: spec.sink.allows_late_flush(),
             sink: Box::new(spec),
         }
+    }
+
+    /// Returns whether this release reads past some of an event's fields.
+    pub(super) fn ignores_fields(&self, EventRecord { entity, event, .. }: &EventRecord) -> bool {
+        let key = || {
+            let subject =
+                Subject::Event { name: event.name.to_string(), version: event.schema_version };
+            Key { kind: entity.kind().to_owned(), subject }
+        };
+        has_ignorable(&event.payload) && !self.events.contains(&key())
+    }
+
+    /// Describes the events that the query selects. Its times are left out, because they may be
+    /// relative to the node's start.
+    pub(super) fn shape(&self) -> Declared {
+        let Filter { kinds, tags, entity, key, key_prefix, tenant, .. } = &self.reader.filter;
+        let mut labels = BTreeSet::from_iter(kinds.iter().map(|kind| format!("kind {kind}")));
+        labels.extend(tags.iter().map(|tag| format!("tag {tag}")));
+        labels.extend(entity.iter().map(|entity| format!("entity {entity}")));
+        labels.extend(key.iter().map(|key| format!("key {key}")));
+        labels.extend((!key_prefix.is_empty()).then(|| format!("prefix {key_prefix}")));
+        let tenant = serde_json::to_string(tenant).ok().filter(|_| *tenant != Default::default());
+        labels.extend(tenant.map(|tenant| format!("tenant {tenant}")));
+        let Reader { name, version, .. } = self.reader;
+        let subject = Subject::Projection { name: name.to_owned(), version };
+        declared(NO_KIND, subject, Shape::labelled(&labels), Role::Payload)
     }
 
     pub(crate) fn of<P: Projection>(projection: P) -> Self {

@@ -14,6 +14,7 @@ use super::{
     controls::COMMAND_TIMEOUT,
     cursor::{Names, own_node},
     handled::Handled,
+    ignored::Ignored,
     parked::{Claim, Queue, Queues, Record, Step, fingerprint},
     plan::{Item, Plan, RawBatch},
     sink::{SinkError, Worker},
@@ -71,6 +72,8 @@ pub(super) struct Session<'a> {
     /// Whether events that were not selected are kept until `at` has passed them. After a crash,
     /// their deletion would look like a loss, and the sink would refuse reads.
     pub(super) keeps_unselected: bool,
+    /// Whether it is recorded that the worker has read past fields.
+    has_ignored: bool,
     /// Whether the read model stores the position, instead of a cursor.
     pub(super) is_exact: bool,
     pub(super) save_at: Option<Instant>,
@@ -88,6 +91,7 @@ impl<'a> Session<'a> {
         (resets, map): (u32, ShardMap),
     ) -> Result<Self, BoxError> {
         let names = Names::new(&plan.reader, worker.lineage(), resets, own_node(shared));
+        Ignored { shared, plan, worker, names: &names }.repair().await?;
         let (at, is_exact) = resume(shared, (plan, worker), &names.own, resets).await?;
         let mut session = Self {
             shared,
@@ -101,6 +105,7 @@ impl<'a> Session<'a> {
             saved: at,
             scanned: at,
             keeps_unselected: false,
+            has_ignored: false,
             is_exact,
             save_at: None,
             queue: Queue::default(),
@@ -214,12 +219,15 @@ impl<'a> Session<'a> {
         items: Vec<&Item>,
         through: Position,
     ) -> Result<(), SinkError> {
+        let is_upgrading = self.shared.mixed_versions.load(Relaxed);
+        if items.iter().any(|it| self.plan.ignores_fields(&it.record)) {
+            self.allow_ignoring(is_upgrading).await?;
+        }
         let count = items.len() as u64;
         let erases = items.iter().any(|it| it.erased.is_some());
         let guard = self.handled.lock().await;
         let replays: Vec<_> = items.iter().map(|it| guard.covers(&it.record)).collect();
         let guard = (through > guard.through || replays.contains(&false)).then_some(guard);
-        let is_upgrading = self.shared.mixed_versions.load(Relaxed);
         let batch = RawBatch { after: self.at, through, items: &items, replays, is_upgrading };
         self.plan.sink.apply(batch, self.worker).await?;
         if let Some(mut handled) = guard {
@@ -238,6 +246,22 @@ impl<'a> Session<'a> {
             false => Instant::now() + SAVE_AFTER,
         });
         self.report(|report| (report.applied, report.error) = (report.applied + count, None));
+        Ok(())
+    }
+
+    /// Lets the worker read past fields, unless a newer release could not repair the rows, or is about
+    /// to take them over.
+    async fn allow_ignoring(&mut self, is_upgrading: bool) -> Result<(), SinkError> {
+        if self.keeps_unselected || (is_upgrading && !self.plan.reader.is_local) {
+            return Err(SinkError::unavailable(
+                "an event has fields that only a newer release knows",
+            ));
+        }
+        if !self.has_ignored {
+            let Self { shared, plan, worker, ref names, .. } = *self;
+            Ignored { shared, plan, worker, names }.record().await?;
+            self.has_ignored = true;
+        }
         Ok(())
     }
 

@@ -1,13 +1,16 @@
 //! A file of shapes that an application commits, so that its tests find incompatible changes.
 
-use std::{fmt, fs, io, path::PathBuf};
+use std::{collections::BTreeSet, fmt, fs, io, path::PathBuf};
 
-use super::{LEADER_KIND, histories::history_of};
+use super::{LEADER_KIND, histories::history_of, names::Names};
 use crate::{
     codec::{
-        catalog::{Catalog, Declared, Entry, Role, SchemaConflict, Verdict, describe_all},
+        catalog::{
+            Catalog, Declared, Entry, Role, SchemaConflict, UnstorableType, Verdict, describe_all,
+        },
         command::Command,
         declare::CommandLayout,
+        stored_name::{StoredName, advise},
     },
     entity::{event_sourced::EventSourced, shapes},
     services::actor::{self, SingletonActor},
@@ -37,8 +40,9 @@ use crate::{
 #[must_use = "nothing is checked until `check` is called"]
 pub struct SchemaFile {
     path: PathBuf,
-    shapes: Vec<Declared>,
-    accepted: Vec<u64>,
+    pub(crate) shapes: Vec<Declared>,
+    pub(crate) accepted: BTreeSet<u64>,
+    pub(crate) retired: BTreeSet<StoredName>,
     update: bool,
 }
 
@@ -52,31 +56,15 @@ pub enum SchemaFileError {
         /// One conflict for each type.
         conflicts: Vec<SchemaConflict>,
     },
-    /// The file has a kind that is not registered.
-    #[error(
-        "{} has the kind {kind:?}, which is not registered, so its entities would be unreachable; \
-         register it, restore its `KIND`, or delete its lines if it has no stored entities",
-        path.display()
-    )]
-    MissingKind {
-        /// The file.
-        path: PathBuf,
-        /// The entity kind.
-        kind: String,
+    /// The file has names that the application lacks and has not retired.
+    #[error("{}", advise(names))]
+    MissingNames {
+        /// The names.
+        names: Vec<StoredName>,
     },
-    /// The file has an event that was renamed, or removed without being retired.
-    #[error(
-        "{} has {subject}, which no longer exists, so entities with that event would be \
-         quarantined; keep its name with `#[event(name = ..)]`, retire it, or delete its line if it \
-         was never stored",
-        path.display()
-    )]
-    MissingEvent {
-        /// The file.
-        path: PathBuf,
-        /// The event.
-        subject: String,
-    },
+    /// An event or a state cannot be stored.
+    #[error(transparent)]
+    Unstorable(UnstorableType),
     /// The file lacks a shape, and may not be updated.
     #[error(
         "{} lacks the current shape of {subject}; run this test outside CI and commit the file",
@@ -107,9 +95,13 @@ impl fmt::Debug for SchemaFileError {
 
 impl SchemaFile {
     /// Creates a check against the file at `path`. Cargo runs tests in the package's directory.
+    ///
+    /// [`NodeBuilder::schema_file`](crate::NodeBuilder::schema_file) creates one that has all of a
+    /// node's types, projections and sources.
     pub fn new(path: impl Into<PathBuf>) -> Self {
         let is_ci = std::env::var("CI").is_ok_and(|ci| !["", "0", "false"].contains(&ci.as_str()));
-        Self { path: path.into(), shapes: Vec::new(), accepted: Vec::new(), update: !is_ci }
+        let (shapes, accepted, retired) = Default::default();
+        Self { path: path.into(), shapes, accepted, retired, update: !is_ci }
     }
 
     /// Adds the events, state, commands and replies of a kind.
@@ -133,7 +125,13 @@ impl SchemaFile {
     /// Accepts an incompatible shape, like
     /// [`NodeBuilder::accept_shape`](crate::NodeBuilder::accept_shape).
     pub fn accept_shape(mut self, fingerprint: u64) -> Self {
-        self.accepted.push(fingerprint);
+        self.accepted.insert(fingerprint);
+        self
+    }
+
+    /// Retires a name, like [`NodeBuilder::retire`](crate::NodeBuilder::retire).
+    pub fn retire(mut self, name: StoredName) -> Self {
+        self.retired.insert(name);
         self
     }
 
@@ -152,14 +150,17 @@ impl SchemaFile {
         let path = self.path.clone();
         let failed = |error| SchemaFileError::File { path: path.clone(), error };
         let mut catalog = self.read().map_err(failed)?;
-        let is_registered = |kind: &str| self.shapes.iter().any(|shape| shape.key.kind == kind);
-        if let Some(entry) = catalog.entries().find(|entry| !is_registered(&entry.key.kind)) {
-            return Err(SchemaFileError::MissingKind { path, kind: entry.key.kind.clone() });
+        if let Some(unstorable) = UnstorableType::find(&self.shapes, &self.accepted) {
+            return Err(SchemaFileError::Unstorable(unstorable));
         }
-        if let Some(key) = catalog.unknown_events(&self.shapes).first() {
-            return Err(SchemaFileError::MissingEvent { path, subject: key.to_string() });
+        // Unlike a node, this never sees a rollback, so any missing name counts.
+        let names = Names::compare(&catalog, &self.shapes);
+        let missing: Vec<_> =
+            names.dropped.keys().filter(|it| !self.retired.contains(it)).cloned().collect();
+        if !missing.is_empty() {
+            return Err(SchemaFileError::MissingNames { names: missing });
         }
-        let (mut changed, mut conflicts) = (Vec::new(), Vec::new());
+        let (mut changed, mut conflicts) = (names.entries(&self.retired), Vec::new());
         for shape in &self.shapes {
             match catalog.judge(shape) {
                 Verdict::Recorded => {}
@@ -193,14 +194,12 @@ impl SchemaFile {
         self.write(&catalog).map_err(failed)
     }
 
-    /// Reads the file, which has one JSON object per line so that it merges well.
     fn read(&self) -> io::Result<Catalog> {
         let text = match fs::read_to_string(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
             text => text?,
         };
-        let entries = serde_json::Deserializer::from_str(text.trim_start_matches('\u{feff}'));
-        Ok(entries.into_iter::<Entry>().collect::<Result<_, _>>()?)
+        Ok(Entry::parse_all(&text)?.into_iter().collect())
     }
 
     /// Writes the newest shape of each subject.

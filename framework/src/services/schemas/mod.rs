@@ -9,11 +9,11 @@ pub(crate) mod copied;
 mod file;
 mod histories;
 mod multi_site;
-mod renames;
+mod names;
 mod startup;
 pub(crate) mod store;
 mod stored;
-mod usage;
+pub(crate) mod usage;
 
 use std::{collections::BTreeSet, mem::take};
 
@@ -23,7 +23,7 @@ pub use self::{
     stored::{ShapeOf, StoredSchemas, StoredShape},
 };
 use crate::{
-    codec::command::Command,
+    codec::{catalog::UnstorableType, command::Command, stored_name::StoredName},
     runtime::{
         error::NodeError,
         service::{Declarations, Service, Starting, Startup},
@@ -39,6 +39,7 @@ pub(crate) const LEADER_KIND: &str = "duractor.leader";
 pub(crate) struct SchemaService {
     /// The fingerprints of the shapes that the application declared to be equivalent.
     pub(crate) accepted: BTreeSet<u64>,
+    pub(crate) retired: BTreeSet<StoredName>,
     /// The registered kinds, each with its `multi_site` setting.
     kinds: Vec<(&'static str, bool)>,
     /// Set while the node starts, if it records its shapes.
@@ -57,6 +58,9 @@ impl Service for SchemaService {
     }
 
     fn check(&mut self, declared: &Declarations) -> Result<(), NodeError> {
+        if let Some(unstorable) = UnstorableType::find(&declared.shapes, &self.accepted) {
+            return Err(NodeError::Unstorable(unstorable));
+        }
         let kinds = declared.kinds.iter();
         self.kinds = kinds.map(|kind| (kind.name(), kind.entity.settings().multi_site)).collect();
         Ok(())
@@ -71,7 +75,8 @@ impl Service for SchemaService {
             let mut shapes = take(&mut node.shapes);
             shapes.extend(self.kinds.iter().filter(|it| it.1).map(|it| multi_site::mark(it.0)));
             let kinds = take(&mut self.kinds);
-            let release = Release { shapes, kinds, accepted: take(&mut self.accepted) };
+            let (accepted, retired) = (take(&mut self.accepted), take(&mut self.retired));
+            let release = Release { shapes, kinds, accepted, retired };
             let mut recorder = Recorder::check(&node.shared, release, is_alone).await?;
             if !node.quiet {
                 recorder.record_locally(is_alone).await?;

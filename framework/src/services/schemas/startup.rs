@@ -11,7 +11,8 @@ use tokio::{
 };
 
 use super::{
-    histories, multi_site, renames,
+    histories, multi_site,
+    names::Names,
     store::{self, Append, Read, SHARD},
     usage,
 };
@@ -20,6 +21,7 @@ use crate::{
         Shape,
         catalog::{Catalog, Declared, Entry, Key, Role, SchemaConflict, Subject, Verdict},
         declare::declared,
+        stored_name::{Name, StoredName},
     },
     entity::{error::AskError, system_state::is_reserved},
     runtime::{dispatch, error::NodeError, node_context::NodeContext},
@@ -42,6 +44,8 @@ pub(crate) struct Release {
     pub(crate) kinds: Vec<(&'static str, bool)>,
     /// The fingerprints of the shapes that the application declared to be equivalent.
     pub(crate) accepted: BTreeSet<u64>,
+    /// The names whose data is not needed.
+    pub(crate) retired: BTreeSet<StoredName>,
 }
 
 /// A node's progress in recording its shapes.
@@ -50,8 +54,6 @@ pub(crate) struct Recorder {
     release: Release,
     /// The subjects whose shape may change in any way, because no data needs the old one.
     unused: BTreeSet<Key>,
-    /// The kinds that may be renamed, because they have no entities.
-    empty_kinds: BTreeSet<String>,
     /// The catalog at startup, with this release's shapes added.
     expected: Catalog,
     /// Whether no shapes were recorded at startup.
@@ -91,6 +93,7 @@ impl Recorder {
         let mut catalog = read().await;
         let is_recorded = |catalog: &Catalog| {
             release.shapes.iter().all(|shape| matches!(catalog.judge(shape), Verdict::Recorded))
+                && Names::compare(catalog, &release.shapes).entries(&release.retired).is_empty()
         };
         let caught_up = || timeout(patience, shared.system_streams().catch_up());
         if !is_recorded(&catalog) && matches!(caught_up().await, Ok(Ok(()))) {
@@ -105,12 +108,13 @@ impl Recorder {
             is_first,
             release,
             unused: BTreeSet::new(),
-            empty_kinds: BTreeSet::new(),
             expected: catalog,
         };
         recorder.check_dropped_replies(is_alone).await?;
         recorder.find_unused(is_alone).await;
-        recorder.find_empty_kinds(is_alone).await;
+        if is_alone {
+            recorder.retire_unused_names().await;
+        }
         for entry in recorder.missing(&recorder.expected)? {
             recorder.expected.add(entry);
         }
@@ -175,28 +179,43 @@ impl Recorder {
         }
     }
 
-    /// Finds the renamed kinds that have no entities. Only a node that is alone can know that.
-    async fn find_empty_kinds(&mut self, is_alone: bool) {
-        let renames = renames::find(&self.expected, &self.release.shapes);
-        let old: BTreeSet<_> = renames.iter().map(|it| it.from.to_owned()).collect();
-        if is_alone
-            && !old.is_empty()
-            && catch_up(&self.shared).await
-            && let Ok(found) = usage::kinds(&*self.shared.journal, |it| it.is_superset(&old)).await
-        {
-            self.empty_kinds = &old - &found;
+    /// Retires the replaced names under which nothing is stored. Only a node that is alone can know that.
+    async fn retire_unused_names(&mut self) {
+        let names = Names::compare(&self.expected, &self.release.shapes);
+        for (name, keys) in &names.dropped {
+            if !names.is_replaced(name)
+                || self.release.retired.contains(name)
+                || !catch_up(&self.shared).await
+            {
+                continue;
+            }
+            let mut is_stored = false;
+            if let Name::Kind(kind) = &name.0 {
+                is_stored =
+                    usage::has_kind(&*self.shared.journal, |it| it == kind).await.unwrap_or(true);
+            } else {
+                for key in keys {
+                    is_stored = is_stored || usage::is_stored(&self.shared, key).await;
+                }
+            }
+            if !is_stored {
+                self.release.retired.insert(name.clone());
+            }
         }
     }
 
     /// Returns the entries that the catalog lacks.
     fn missing(&self, catalog: &Catalog) -> Result<Vec<Entry>, NodeError> {
-        let Release { shapes, accepted, .. } = &self.release;
-        if let Some(rename) = renames::find(catalog, shapes).iter().find(|rename| {
-            !self.empty_kinds.contains(rename.from) && !accepted.contains(&rename.fingerprint())
-        }) {
-            return Err(rename.error());
+        let Release { shapes, accepted, retired, .. } = &self.release;
+        let names = Names::compare(catalog, shapes);
+        let stranded =
+            names.dropped.keys().filter(|it| names.is_replaced(it) && !retired.contains(it));
+        let stranded: Vec<_> = stranded.cloned().collect();
+        if !stranded.is_empty() {
+            return Err(NodeError::MissingNames { names: stranded });
         }
-        let mut entries = catalog.changed_upcasts(shapes);
+        let mut entries = names.entries(retired);
+        entries.extend(catalog.changed_upcasts(shapes));
         let mut conflicts = Vec::<SchemaConflict>::new();
         for shape in shapes {
             let current = catalog.generation(&shape.key);
@@ -324,8 +343,11 @@ impl Recorder {
     /// names one that is missing now, or if it was empty.
     async fn report_unregistered_kinds(&mut self) {
         let shapes = &self.release.shapes;
-        let is_missing =
-            |kind: &str| !is_reserved(kind) && !shapes.iter().any(|shape| shape.key.kind == kind);
+        let is_missing = |kind: &str| {
+            !is_reserved(kind)
+                && !shapes.iter().any(|shape| shape.key.kind == kind)
+                && !self.release.retired.contains(&StoredName::kind(kind))
+        };
         let known = self.expected.entries().map(|entry| entry.key.kind.clone());
         let suspects: BTreeSet<_> = known.filter(|kind| is_missing(kind)).collect();
         if suspects.is_empty() && !self.is_first {

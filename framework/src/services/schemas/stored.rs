@@ -91,7 +91,7 @@ static BUILT_IN: LazyLock<Catalog> = LazyLock::new(|| {
 /// # Ok(()) }
 /// ```
 #[derive(Debug, Clone)]
-pub struct StoredSchemas(Catalog);
+pub struct StoredSchemas(pub(crate) Catalog);
 
 /// The newest recorded shape of one version of an event, state, command or reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -181,7 +181,10 @@ impl StoredSchemas {
         keys.dedup();
         let describe = |key: &Key| {
             let (of, version) = match key.subject.clone() {
-                Subject::Kind => return None,
+                Subject::Kind
+                | Subject::Projection { .. }
+                | Subject::Source { .. }
+                | Subject::Retired(_) => return None,
                 Subject::Event { name, version } => (ShapeOf::Event(name), version),
                 Subject::State { version } => (ShapeOf::State, version),
                 Subject::Command { name, version } => (ShapeOf::Command(name), version),

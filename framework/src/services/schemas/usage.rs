@@ -26,7 +26,7 @@ pub(super) fn local_shards(journal: &dyn Journal) -> impl Iterator<Item = ShardI
 }
 
 /// Lists the entities in this node's replicas, in pages.
-pub(super) fn pages(
+pub(crate) fn pages(
     journal: &dyn Journal,
 ) -> impl Stream<Item = Result<Vec<EntityId>, JournalError>> + '_ {
     stream::iter(local_shards(journal)).flat_map(move |shard| {
@@ -60,11 +60,24 @@ pub(super) async fn kinds(
     Ok(kinds)
 }
 
+/// Returns whether this node's replicas have an entity of a matching kind.
+pub(crate) async fn has_kind(
+    journal: &dyn Journal,
+    matches: impl Fn(&str) -> bool,
+) -> Result<bool, JournalError> {
+    let has_any = |kinds: &BTreeSet<String>| kinds.iter().any(|kind| matches(kind));
+    Ok(has_any(&kinds(journal, &has_any).await?))
+}
+
 /// Returns whether this node's replicas may hold data that can be read only with the subject's
 /// recorded shape. The answer is `true` if in doubt.
 pub(super) async fn is_stored(shared: &NodeContext, key: &Key) -> bool {
     let found = match &key.subject {
         Subject::State { .. } | Subject::Kind => has_deletions(&*shared.journal, &key.kind).await,
+        // Until the application has an entity, nothing has been read or executed.
+        Subject::Projection { .. } | Subject::Source { .. } | Subject::Retired(_) => {
+            has_kind(&*shared.journal, |kind| !is_reserved(kind)).await
+        }
         Subject::Event { name, .. }
         | Subject::Command { name, .. }
         | Subject::Reply { name, .. } => {

@@ -21,10 +21,7 @@ use crate::{
     config::SiteSection,
     entity::{
         error::AskError,
-        system_state::{
-            inbox::{SOURCE_KIND, SOURCE_NAMES_KIND},
-            is_reserved,
-        },
+        system_state::{inbox::SOURCE_KIND, is_reserved},
         txn_coordinator::COORDINATOR,
     },
     runtime::{imported_work::IMPORTS_KIND, node_context::NodeContext},
@@ -32,7 +29,7 @@ use crate::{
 };
 
 /// The framework's kinds that belong to the application's data and not to one cluster.
-const SHARED_KINDS: [&str; 9] = [
+const SHARED_KINDS: [&str; 8] = [
     IMPORTS_KIND,
     COORDINATOR,
     "duractor.lock",
@@ -41,7 +38,6 @@ const SHARED_KINDS: [&str; 9] = [
     "duractor.leases",
     "duractor.schedule",
     SOURCE_KIND,
-    SOURCE_NAMES_KIND,
 ];
 
 pub(super) const NO_HOOKS: &str = "this node has other sites in its settings, but does not run \

@@ -81,7 +81,7 @@ impl World {
     /// Sends a command over the link, to an entity of this kind.
     async fn ask<C: Command>(&self, kind: &str, command: C) -> Result<C::Reply, AskError> {
         let entity = EntityId::new(kind, "1").unwrap();
-        let payload = command.encode().unwrap();
+        let payload = command.encode_oldest().unwrap();
         let options = Options::default();
         let outgoing = Outgoing::of::<C>(&entity, &payload, &options);
         let until = deadline(Duration::from_secs(60));

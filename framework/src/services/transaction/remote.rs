@@ -139,7 +139,8 @@ impl Plan {
         let mut request = Transact { parts, request_id, timeout_ms: 0, once };
         let error = loop {
             request.timeout_ms = until.saturating_duration_since(Instant::now()).as_millis() as u64;
-            let payload = &request.encode().map_err(|error| failed(AskError::Codec(error)))?;
+            let payload =
+                &request.encode_oldest().map_err(|error| failed(AskError::Codec(error)))?;
             let outgoing = Outgoing::of::<Transact>(entity, payload, options);
             match way.try_remote(&outgoing, None).await {
                 Ok((node, reply)) => match request.outcome(&reply, node, &router.map().get()) {

@@ -34,6 +34,10 @@ impl<W: Workflow> Command for Start<W> {
         self.0.encode()
     }
 
+    fn encode_oldest(&self) -> Result<(u16, Bytes), CodecError> {
+        self.0.encode_oldest()
+    }
+
     fn request_fields(&self, out: &mut Canonical) -> Result<(), Failed> {
         self.0.request_fields(out)
     }
@@ -61,6 +65,10 @@ impl<S: Command> Command for Signal<S> {
 
     fn encode(&self) -> Result<Bytes, CodecError> {
         self.0.encode()
+    }
+
+    fn encode_oldest(&self) -> Result<(u16, Bytes), CodecError> {
+        self.0.encode_oldest()
     }
 
     fn request_fields(&self, out: &mut Canonical) -> Result<(), Failed> {

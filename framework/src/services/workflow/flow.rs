@@ -47,8 +47,16 @@ impl Drop for Rollback<'_> {
     }
 }
 
-/// A command, and the digest of its value.
-type Input = Result<(Call, u64), String>;
+type Input = Result<Encoded, String>;
+
+/// A step's command, and what identifies it in a history.
+pub(super) struct Encoded {
+    call: Call,
+    version: u16,
+    /// The digests of its encoding in that version, and of its value.
+    bytes: u64,
+    value: u64,
+}
 
 /// The handle of a running [`Workflow`](super::Workflow).
 ///
@@ -327,7 +335,7 @@ impl Flow {
     pub(super) async fn continue_with<T>(&self, kind: &str, input: Input) -> T {
         {
             let execution = &mut *self.execution.borrow_mut();
-            let next = input.and_then(|(call, _)| match call.payload.len() {
+            let next = input.and_then(|Encoded { call, .. }| match call.payload.len() {
                 _ if kind != execution.id.kind() => {
                     Err(format!("the workflow's code continues as the other workflow {kind}"))
                 }
@@ -374,10 +382,9 @@ impl Flow {
         let mut planned = plan(action, name, 0, Work::Refused);
         planned.options = self.options.clone();
         match input {
-            Ok((call, value)) => {
-                let bytes = call.payload.iter().map(|byte| xxh3_64(&[*byte]));
-                planned.what.digest = bytes.fold(0, u64::wrapping_add) ^ to;
-                (planned.what.version, planned.input) = (call.version, value ^ to);
+            Ok(Encoded { call, version, bytes, value }) => {
+                planned.what.digest = bytes ^ to;
+                (planned.what.version, planned.input) = (version, value ^ to);
                 planned.work = work(call);
             }
             Err(reason) => self.execution.borrow_mut().fail(reason, None),
@@ -406,6 +413,13 @@ impl Flow {
 
 pub(super) fn encode<C: Command>(command: &C) -> Input {
     let call = Call::for_storage(command).map_err(|error| error.to_string())?;
-    let value = digest(&call.payload, &|out| command.canonical(out));
-    Ok((call, value.map_err(|error| format!("cannot compare {}: {error}", C::NAME))?))
+    // A step is compared in the newest version, whichever one it is sent in.
+    let newest = match call.version == C::VERSION {
+        true => call.payload.clone(),
+        false => command.encode().map_err(|error| error.to_string())?,
+    };
+    let value = digest(&newest, &|out| command.canonical(out));
+    let value = value.map_err(|error| format!("cannot compare {}: {error}", C::NAME))?;
+    let bytes = newest.iter().map(|byte| xxh3_64(&[*byte])).fold(0, u64::wrapping_add);
+    Ok(Encoded { call, version: C::VERSION, bytes, value })
 }

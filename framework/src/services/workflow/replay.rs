@@ -101,7 +101,36 @@ impl Replay {
         let retries = (0..MAX_RETRIES).take_while(|_| first.may_be_mistaken());
         let matching =
             retries.map(|it| try_once(it % 2 == 0)).find(|it| it.execution().fault.is_none());
-        matching.unwrap_or(first)
+        let replay = matching.unwrap_or(first);
+        replay.check_ties(history, handled, &[]);
+        replay
+    }
+
+    /// Fails if the function has just created equal futures in a random order. It has run through
+    /// the history, and then through the `later` records.
+    pub(super) fn check_ties(&self, history: &History, handled: usize, later: &[Record]) {
+        let mut ties = std::mem::take(&mut self.execution().ties.unchecked);
+        ties.retain(|tie| !self.execution().ties.fixed.contains(&tie.offsets));
+        if ties.is_empty() || !self.is_waiting() {
+            return;
+        }
+        let id = self.execution().id.clone();
+        let differs = |_| {
+            let mut other = Self::before(self.code, &id, history);
+            if self.execution().steps.sites == Sites::Ignored {
+                other.execution().steps.sites = Sites::Ignored;
+            }
+            other.catch_up(history, (0, handled));
+            later.iter().for_each(|record| other.feed(record, true));
+            let others = std::mem::take(&mut other.execution().ties.unchecked);
+            ties.iter().any(|a| others.iter().any(|b| a.at == b.at && a.offsets != b.offsets))
+        };
+        if (0..MAX_RETRIES).any(differs) {
+            let reason = "several branches of a `select!` begin with equal steps on one line of \
+                          code, so a replay cannot tell them apart; add `biased;` to it";
+            return self.execution().fail(reason.to_owned(), None);
+        }
+        self.execution().ties.fixed.extend(ties.into_iter().map(|tie| tie.offsets));
     }
 
     /// Returns whether the function has missed a recorded step, and may have confused two futures.

@@ -1,18 +1,31 @@
 //! Telling apart the equal futures that one line of code creates in several branches of a `select!`.
 //!
-//! `select!` polls its branches in random order, so the order of creation differs between replays.
-//! The futures' addresses within the function's state do not, so a history records in which order
-//! they were created by address. A replay exchanges what its futures wait for to match that.
+//! Without `biased;`, `select!` polls its branches in random order, so the order of creation differs
+//! between replays. The futures' addresses within the function's state do not. That reveals such a
+//! `select!`, and the run is quarantined before it depends on the order.
 //!
-//! Another build may lay out the state differently, and a boxed future lies outside it. If a replay
-//! with ties fails, it is therefore repeated, with and without the recorded orders.
+//! Release 0.1.1 recorded the orders instead. A history that has one continues to record them, and a
+//! replay exchanges what its futures wait for to match. Another build may lay out the state
+//! differently, and a boxed future lies outside it. If a replay with ties fails, it is therefore
+//! repeated, with and without the recorded orders.
 
-use std::{collections::BTreeMap, ops::Range};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use super::{record::Record, waits::Waits};
 
 /// The position of each future in the order of creation, listed by address.
 type Order = Vec<u32>;
+
+/// Some equal futures that the function has created at a new event.
+pub(super) struct Tie {
+    /// The number of the event, and the position among that event's ties.
+    pub(super) at: (u32, u32),
+    /// The futures' places in the function's state, in the order of their creation.
+    pub(super) offsets: Vec<usize>,
+}
 
 #[derive(Default)]
 pub(super) struct Ties {
@@ -20,6 +33,12 @@ pub(super) struct Ties {
     recorded: BTreeMap<(u32, u32), Order>,
     /// The orders that the history does not have yet.
     pub(super) new: Vec<(u32, u32, Order)>,
+    /// The ties whose order may be random.
+    pub(super) unchecked: Vec<Tie>,
+    /// The offsets of the ties whose order has proved not to be random.
+    pub(super) fixed: BTreeSet<Vec<usize>>,
+    /// Whether the history has an order.
+    is_recording: bool,
     last: (u32, u32),
     /// Whether the recorded orders are ignored.
     pub(super) is_ignored: bool,
@@ -31,6 +50,7 @@ impl Ties {
     pub(super) fn expect(&mut self, records: &[Record]) {
         for record in records {
             let Record::Ordered { ties } = record else { continue };
+            self.is_recording = true;
             let ties = ties.iter().cloned();
             self.recorded.extend(ties.map(|(event, tie, order)| ((event, tie), order)));
         }
@@ -61,7 +81,11 @@ impl Ties {
                     let pairs = order.iter().zip(&recorded).map(|(to, from)| id(to).zip(id(from)));
                     waits.exchange(&pairs.collect::<Option<Vec<_>>>().unwrap_or_default());
                 }
-                None if is_live => self.new.push((event, self.last.1, order)),
+                None if is_live && self.is_recording => self.new.push((event, self.last.1, order)),
+                None if is_live => {
+                    let offsets = tie.iter().map(|(_, address)| address - state.start).collect();
+                    self.unchecked.push(Tie { at: self.last, offsets });
+                }
                 _ => {}
             }
         }

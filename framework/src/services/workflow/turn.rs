@@ -366,6 +366,8 @@ impl<'a> Turn<'a> {
 
     pub(super) fn finish(mut self) -> ErasedEffect {
         self.continue_as_new();
+        let later = &self.batch.records[self.applied..];
+        self.replay.check_ties(&self.history, self.history.handled(), later);
         let is_faulty = self.replay.execution().fault.is_some();
         let returned = self.take_end(|end| matches!(end, End::Returned(_)));
         let has_ended = returned.is_some();

@@ -63,6 +63,10 @@ impl<S: Command> Command for Update<S> {
         self.0.encode()
     }
 
+    fn encode_oldest(&self) -> Result<(u16, Bytes), CodecError> {
+        self.0.encode_oldest()
+    }
+
     fn request_fields(&self, out: &mut Canonical) -> Result<(), Failed> {
         self.0.request_fields(out)
     }

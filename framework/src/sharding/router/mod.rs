@@ -121,13 +121,13 @@ pub(crate) struct Outgoing<'a> {
 }
 
 impl<'a> Outgoing<'a> {
-    /// Describes a command of type `C`, which `payload` encodes.
+    /// Describes a command of type `C` from its version and payload.
     pub(crate) fn of<C: Command>(
         entity: &'a EntityId,
-        payload: &'a Bytes,
+        (version, payload): &'a (u16, Bytes),
         options: &'a Options,
     ) -> Self {
-        Self { entity, command: C::NAME, version: C::VERSION, payload, options }
+        Self { entity, command: C::NAME, version: *version, payload, options }
     }
 }
 

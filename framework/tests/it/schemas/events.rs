@@ -185,32 +185,6 @@ async fn stored_entities_of_an_unregistered_kind_are_reported_at_every_start() {
     }
 }
 
-release!(first_name, "first", EntitySettings::default(), u64, Paid = Paid, |sum, _| *sum += 1;
-    #[derive(Event)] pub struct Paid;);
-
-#[tokio::test(start_paused = true)]
-async fn renamed_kind_is_refused_unless_it_is_empty_accepted_or_migrated() {
-    let world = World::new();
-    run!(world, first_name::Show).unwrap();
-    run!(world, other_kind::Show).unwrap();
-
-    let stored = async || written_by!(first_name);
-    let started = stored().await.builder().register(other_kind::App).start().await;
-    let Err(NodeError::RenamedKind { from, to, fingerprint }) = started else { panic!("started") };
-    assert_eq!((&*from, &*to), ("first", "other"));
-
-    let world = stored().await;
-    let accepting = world.builder().register(other_kind::App).accept_shape(fingerprint);
-    accepting.start().await.unwrap().kill().await;
-    run!(world, other_kind::Write).unwrap();
-    assert_eq!(run!(world, first_name::Show).unwrap(), "1", "a rollback starts");
-
-    let world = stored().await;
-    let both = world.builder().register(first_name::App).register(other_kind::App);
-    both.start().await.unwrap().kill().await;
-    run!(world, other_kind::Show).unwrap();
-}
-
 #[tokio::test(start_paused = true)]
 async fn stored_event_that_the_release_does_not_know_is_reported() {
     let (log, _guard) = Log::capture();

@@ -27,7 +27,7 @@ fn file_follows_compatible_changes_and_rejects_others() {
     assert_mentions(&error.to_string(), &[r#"event "Paid""#, "u64 became i64"]);
     assert_mentions(&file(true).check().unwrap_err().to_string(), &[r#"kind "app""#]);
     let error = file(true).register(&renamed::App).check().unwrap_err();
-    assert_mentions(&error.to_string(), &[r#"event "Paid""#, "no longer exists"]);
+    assert_mentions(&error.to_string(), &[r#"event "Paid""#, "is missing"]);
     assert_eq!(fs::read_to_string(&path).unwrap(), written);
 
     // As saved by an editor on Windows.

@@ -125,14 +125,8 @@ async fn reply_that_cannot_be_sent_fails_before_the_command_takes_effect() {
     let owner = owner.register(App).start().await.unwrap().entity::<App>("a").unwrap();
     let other = other.register(App).start().await.unwrap().entity::<App>("a").unwrap();
     assert_commit_status!(other.ask(Pay(1)).await, None);
+    assert_commit_status!(owner.ask(Pay(1)).request_id(request("r")).await, None);
     assert_eq!(owner.ask(Count).await.unwrap(), 0);
-
-    // A caller on the owner needs no encoding, and a retry learns the truth.
-    assert_eq!(owner.ask(Pay(1)).request_id(request("r")).await.unwrap().len(), 1);
-    let error = owner.ask(Pay(1)).request_id(request("r")).await.unwrap_err();
-    assert!(matches!(error, AskError::AlreadyExecuted { .. }), "{error}");
-    assert_eq!(error.commit_status(), CommitStatus::Unknown);
-    assert_eq!(owner.ask(Count).await.unwrap(), 1);
 }
 
 #[tokio::test(start_paused = true)]

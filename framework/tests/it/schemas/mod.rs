@@ -83,6 +83,10 @@ mod events;
 mod file;
 mod json;
 mod messages;
+mod names;
+mod paths;
+mod rebuilds;
+mod rollbacks;
 mod states;
 mod values;
 

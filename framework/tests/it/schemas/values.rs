@@ -87,13 +87,22 @@ event_of!(with_json, Price = Price { of: "4.50".parse().unwrap() };
 event_of!(ambiguous, Json<Id> = Json(Id::Order(2));
     #[serde(untagged)] enum Id { #[default] None, User(u8), Order(u8) });
 
+/// Checks that a release does not start, because of its event's field.
+macro_rules! assert_refused {
+    ($release:ident) => {
+        let started = World::new().builder().register($release::App).start().await.map(drop);
+        assert_mentions(&started.unwrap_err().to_string(), &["field `what", "duractor::Json"]);
+    };
+}
+
 #[tokio::test(start_paused = true)]
 async fn self_describing_types_are_stored_with_the_wrapper_that_the_error_names() {
-    assert_rejected!(value, "Value", "duractor::Json");
-    assert_rejected!(decimal, "Decimal", "duractor::Json");
-    assert_rejected!(flattened, "flatten", "duractor::Json");
-    assert_rejected!(untagged, "duractor::Json");
-    assert_rejected!(tagged, "duractor::Json");
+    assert_refused!(value);
+    assert_refused!(decimal);
+    assert_refused!(flattened);
+    assert_refused!(untagged);
+    assert_refused!(tagged);
+
     assert_rejected!(ambiguous, "another variant");
     assert_stable!(json_value, "0.30000000000000004");
     assert_stable!(json_decimal, "4.50");

@@ -100,9 +100,9 @@ async fn stored_source_continues_and_retries_its_dead_letter() {
 }
 
 #[tokio::test]
-async fn stored_name_stops_a_renamed_source() {
+async fn list_of_the_sources_names_is_ignored() {
     let root = unpack("source-names.bin");
-    let (node, status) = start(root.path(), "renamed", 5, false).await;
-    assert!(status.partitions[0].is_stopped, "{status:?}");
+    let (node, status) = start(root.path(), "numbers", 5, false).await;
+    assert!(!status.partitions[0].is_stopped, "{status:?}");
     node.shutdown().await;
 }

@@ -47,7 +47,8 @@ async fn directory_of_a_database_is_refused_without_the_url() {
     for builder in without_url(dir) {
         assert_refused(builder.start().await, "journal.url is empty");
     }
-    assert_eq!(dir.read_dir().unwrap().count(), 1);
+    let is_other = |name: std::ffi::OsString| name != "database" && name != "program";
+    assert!(!dir.read_dir().unwrap().any(|it| is_other(it.unwrap().file_name())));
 
     let written = fs::read_to_string(&file).unwrap();
     assert!(written.starts_with(&format!("{{\"format\":1,\"cluster_id\":{id},\"lineage\":0}}\n")));

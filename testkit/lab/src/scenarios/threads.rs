@@ -135,6 +135,10 @@ impl Offload for Threads {
         self.tasks.worker(name, Box::pin(poll_fn(poll)));
     }
 
+    fn program(&self) -> Option<u64> {
+        self.tasks.program()
+    }
+
     fn memory(&self) -> Option<duractor_journal::env::Memory> {
         self.tasks.memory()
     }

@@ -194,35 +194,6 @@ fn after_release(count: u64, names: &'static [&str], script: impl AsyncFn(World)
 }
 
 #[test]
-fn renamed_source_waits_for_an_operator_who_resumes_it_or_replays() {
-    for replays in [false, true] {
-        after_release(10, &[IN], async |world| {
-            assert_mentions(&stopped(&world).await, &["\"old\"", "`duractor sources resume in`"]);
-            assert_eq!(list(&world, "a").await, Vec::from_iter(0..11));
-            let refused = sources(&world).seek(IN, None, Seek::Earliest, false).await;
-            assert!(matches!(refused, Err(SourceError::WouldReplay { .. })), "{refused:?}");
-            if replays {
-                sources(&world).seek(IN, None, Seek::Earliest, true).await.unwrap();
-                assert_list(&world, "a", (0..11).chain(0..12)).await;
-            } else {
-                sources(&world).resume(IN).await.unwrap();
-                assert_list(&world, "a", 0..12).await;
-            }
-        });
-    }
-}
-
-#[test]
-fn source_that_is_renamed_before_its_position_has_moved_is_recognized() {
-    after_release(0, &[IN], async |world| {
-        assert_mentions(&stopped(&world).await, &["\"old\""]);
-        assert_eq!(sources(&world).status(IN).await.unwrap().partitions[0].position, 0);
-        sources(&world).resume(IN).await.unwrap();
-        assert_list(&world, "a", 0..2).await;
-    });
-}
-
-#[test]
 fn second_source_of_a_topic_reads_it_from_the_start() {
     after_release(10, &["old", IN], async |world| assert_eq!(list(&world, "a").await.len(), 24));
 }

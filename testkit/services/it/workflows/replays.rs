@@ -213,6 +213,11 @@ async fn shared_helper(flow: &Flow, round: u64) -> Result<(), StepError> {
     }
 }
 
+thread_local! {
+    /// Whether the `select!` of a [`Racer`] is biased.
+    static IS_BIASED: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+}
+
 commands! {
     /// Races two equal steps in each round, in boxed futures if it is true.
     pub(super) struct Racer(pub(super) bool) -> Output;
@@ -230,19 +235,31 @@ impl Workflow for Racer {
                 true => Box::pin(shared_helper(&flow, round)).await.map(|()| number),
                 false => shared_helper(&flow, round).await.map(|()| number),
             };
-            branches.push(tokio::select! { it = branch(1) => it?, it = branch(2) => it? });
+            branches.push(match IS_BIASED.get() {
+                true => tokio::select! { biased; it = branch(1) => it?, it = branch(2) => it? },
+                false => tokio::select! { it = branch(1) => it?, it = branch(2) => it? },
+            });
             flow.call(charge(branches[round as usize])).await?;
         }
         flow.signal::<Memo>().await.map(|_| branches)
     }
 }
 
+/// The run is quarantined before it takes a step, and continues once its code is corrected.
 #[test]
-fn equal_steps_in_an_unbiased_select_keep_their_branches() {
+fn equal_steps_in_a_select_need_a_bias_and_keep_their_branches() {
     for is_boxed in [false, true] {
         in_both_modes(async |mut host| {
             let run = |host: &Host| host.node.entity::<Run<Racer>>("1").unwrap();
+            IS_BIASED.set(false);
             run(&host).start(Racer(is_boxed)).await.unwrap();
+            if !is_boxed {
+                let error = timeout(secs(5), run(&host).result()).await.unwrap().unwrap_err();
+                assert_mentions(&error.to_string(), &["add `biased;`"]);
+                assert_eq!(host.calls.inputs(), [0; 0]);
+                IS_BIASED.set(true);
+                host.crash().await;
+            }
             for _ in 0..10 {
                 run(&host).signal(Note(0)).await.unwrap();
                 sleep(millis(1_100)).await;
@@ -305,11 +322,28 @@ fn function_forgets_an_event_that_was_rejected() {
 }
 
 #[test]
-fn simulation_accepts_any_order_of_an_unbiased_select() {
-    let sim = Sim::new(|node, _: &World| app(node, &Calls::default()));
-    passes(sim.nodes(1).shards(1), 1, async |world: World| {
-        for key in 0..8 {
-            world.entity::<Run<Racer>>(key.to_string()).start(Racer(false)).await.unwrap();
-        }
-    });
+fn history_with_recorded_orders_needs_no_bias() {
+    type Stored = Vec<(&'static str, Vec<u8>)>;
+    let resume = |history: Stored| {
+        let kit = EntityTestKit::builder(Run::<Racer>::default())
+            .activity(ActivitySettings::default(), |Work(ms), _| async move { Ok(ms) })
+            .activity(ActivitySettings::default(), |it, attempt| {
+                Calls::default().charge(it, attempt)
+            });
+        let mut kit =
+            history.into_iter().fold(kit, |kit, (name, it)| kit.given_stored(name, 1, it)).start();
+        kit.run(Signal(Note(0)));
+        kit.advance(secs(2));
+        let stored = |it: &<Run<Racer> as EventSourced>::Event| {
+            (it.schema().name, it.encode().unwrap().to_vec())
+        };
+        Stored::from_iter(kit.events().iter().map(stored))
+    };
+    // The start, and the order of its two steps.
+    let mut history = vec![("started", vec![1, 1, 0, 1]), ("ordered", vec![1, 1, 0, 2, 0, 1])];
+    for _ in 0..4 {
+        history = resume(history);
+    }
+    let count = |name| history.iter().filter(|it| it.0 == name).count();
+    assert!(count("ordered") > 4 && count("stalled") == 0, "{history:?}");
 }

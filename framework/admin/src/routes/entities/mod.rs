@@ -10,6 +10,7 @@ mod kinds;
 mod projections;
 mod query;
 mod repair;
+mod rollback;
 mod sources;
 mod tenants;
 mod top;
@@ -34,6 +35,7 @@ use crate::{
 pub(super) fn register(registry: &mut Registry) {
     registry.add_for_tenants(Access::Viewer, routes!(entity));
     activities::register(registry);
+    rollback::register(registry);
     contents::register(registry);
     coordination::register(registry);
     delete::register(registry);

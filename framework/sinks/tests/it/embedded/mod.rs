@@ -3,6 +3,7 @@
 mod faults;
 mod files;
 mod queries;
+mod rollouts;
 
 use std::{path::Path, sync::Mutex};
 

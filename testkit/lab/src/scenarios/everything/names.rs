@@ -31,6 +31,7 @@ named_enum! {
         Witness = "witness",
         Brokers = "brokers",
         Requests = "requests",
+        Releases = "releases",
     }
     pub(crate) fn name;
     const ALL: &[Self];

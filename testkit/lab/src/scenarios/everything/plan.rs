@@ -159,6 +159,7 @@ fn chance_of(name: Name, preset: Preset) -> f64 {
         (Preset::Everything, Name::Sites | Name::Splits | Name::Postgres | Name::Restores) => 0.3,
         (Preset::Everything, Name::Encryption | Name::Tier | Name::Brokers) => 0.35,
         (Preset::Everything, Name::Witness) => 0.12,
+        (Preset::Everything, Name::Releases) => 0.2,
         (Preset::Everything, _) => 0.5,
         (_, Name::Transactions | Name::Deliveries) => 1.0,
         (_, Name::Splits | Name::Encryption | Name::Activities | Name::Workflows) => 0.3,

@@ -72,6 +72,10 @@ bugs! {
         RecordSkipped = "record-skipped", plants node::ReconnectSkipsRecord;
         /// An entity does not recognize a record that it has executed.
         RecordRepeated = "record-repeated", plants node::RecordRepeated;
+        /// A release takes a snapshot although it has read past the fields of a newer one.
+        IgnoredFieldsSnapshotted = "ignored-snapshotted", plants node::IgnoredFieldsSnapshotted;
+        /// A snapshot that differs from a replay is kept.
+        ChangedApplyUnnoticed = "apply-unnoticed", plants node::ChangedApplyUnnoticed;
     }
     const ALL: &[Self];
 }
@@ -99,6 +103,9 @@ impl Planted {
             Self::StepRepeated => (&[Name::Workflows], "snapshots_removed"),
             Self::ActorAskedAgain => (&[Name::Actors], "snapshots_removed"),
             Self::RecordSkipped | Self::RecordRepeated => (&[Name::Brokers], "snapshots_removed"),
+            Self::IgnoredFieldsSnapshotted | Self::ChangedApplyUnnoticed => {
+                (&[Name::Releases], "snapshots_removed")
+            }
             Self::RepairUnwritten => (&[Backups], "snapshots_removed"),
             Self::TierUnverified => (&[Name::Tier], "snapshots_removed"),
             Self::ClaimsIgnored | Self::CopyOwnsObjects => (&[Name::Tier], "copy_with_tier_url"),

@@ -13,6 +13,7 @@ mod postgres;
 mod pressure;
 mod read_models;
 mod redundancy;
+mod releases;
 mod requests;
 mod restores;
 mod restoring;
@@ -35,6 +36,7 @@ pub(crate) fn create(name: Name, run: &Arc<Run>, rng: &mut Rng) -> Arc<dyn Featu
     match name {
         Name::Sites => Arc::new(sites::Sites::new(run, rng)),
         Name::Requests => Arc::new(requests::Requests::default()),
+        Name::Releases => Arc::new(releases::Releases::default()),
         Name::Splits => Arc::new(splits::Splits),
         Name::Tenants => Arc::new(tenants::Tenants),
         Name::Transactions => Arc::new(transactions::Transactions::default()),

@@ -225,7 +225,10 @@ impl Swarm {
         let mut features = self.run.plan.features.clone();
         // These features register kinds, or provide the keys.
         features.retain(|name| {
-            matches!(name, Name::Deliveries | Name::Requests | Name::Encryption | Name::Sites)
+            matches!(
+                name,
+                Name::Deliveries | Name::Requests | Name::Releases | Name::Encryption | Name::Sites
+            )
         });
         Layout::new(STANDALONE, 2, features)
     }
