@@ -13,6 +13,7 @@ pages! {
     Entities: "guides/entities.md",
     SendingCommands: "guides/sending-commands.md",
     Evolution: "guides/evolution.md",
+    CheckingTypes: "guides/checking-types.md",
     DeployingChanges: "guides/deploying-changes.md",
     Messages: "guides/messages.md",
     Activities: "guides/activities.md",
