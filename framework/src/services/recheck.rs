@@ -3,9 +3,9 @@
 //! A node that runs a new program compares its snapshots with replays. Entities are listed by their
 //! hashes, so the first ones are a sample. One difference makes the whole kind recover from events.
 //!
-//! Nodes send each other snapshots. One that runs a new program or finds a difference therefore shows
-//! a new *stamp*, and every node compares again once all run the same program. That ends with a round
-//! in which none finds anything.
+//! Nodes send each other snapshots. A node that runs a new program or finds a difference therefore
+//! publishes a new random number, its *stamp*. A node that sees a new stamp compares again, once all
+//! members run the same program. This repeats until no node finds a difference.
 
 use std::{
     collections::BTreeSet,
@@ -47,11 +47,11 @@ use crate::{
 const FILE: &str = "program";
 /// The pause between two surveys of the members, and after a failure.
 const INTERVAL: Duration = Duration::from_secs(10);
-/// What [`FILE`] has while there may be snapshots of another program, and the stamp without news.
+/// The program in [`FILE`] while the snapshots are unchecked, and the stamp that requests nothing.
 const NONE: u64 = 0;
-/// For how many surveys a stamp is shown after the last comparison.
+/// The number of surveys after the last comparison for which the stamp stays published.
 const STAMP_SURVEYS: u32 = 6;
-/// The most comparisons that lead to another. An `apply` that is not deterministic always differs.
+/// The limit on repeated comparisons, because a nondeterministic `apply` always differs.
 const MAX_ROUNDS: u32 = 8;
 const TIMEOUT: Duration = Duration::from_secs(3);
 const SAVE_POLL: Duration = Duration::from_millis(10);
@@ -285,7 +285,7 @@ impl Recheck {
             let restarts = stream::iter(active).map(restart).buffered(RESTARTS_AT_ONCE);
             active = restarts.collect::<Vec<_>>().boxed().await.into_iter().flatten().collect();
         }
-        // A snapshot of an old state must be in the store by the time that they are discarded.
+        // Wait for the saves in flight, or a stale snapshot could be stored after `discard` has run.
         let saves = std::mem::take(&mut *kind.saves.lock());
         while Arc::strong_count(&saves) > 1 {
             sleep(SAVE_POLL).await;

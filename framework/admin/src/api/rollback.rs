@@ -15,7 +15,7 @@ use super::{EntityName, ShardProblem};
 pub struct RollbackObstacle {
     /// The entity.
     pub entity: EntityName,
-    /// The first thing that the release cannot read, and the consequence.
+    /// The event, snapshot or pending command that the release cannot read, and what would happen.
     pub reason: String,
 }
 

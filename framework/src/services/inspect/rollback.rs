@@ -47,7 +47,7 @@ impl std::str::FromStr for ReleaseTypes {
 pub struct RollbackObstacle {
     /// The entity.
     pub entity: EntityId,
-    /// The first thing that the release cannot read, and the consequence.
+    /// The event, snapshot or pending command that the release cannot read, and what would happen.
     pub reason: String,
 }
 

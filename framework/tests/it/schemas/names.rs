@@ -65,7 +65,7 @@ fn first(node: NodeBuilder) -> NodeBuilder {
     mailer(node, "mails", "a", 1)
 }
 
-/// A data directory, because a refusal shuts a journal in memory down for good.
+/// A data directory. A failed start shuts the journal down, and an in-memory one cannot reopen.
 struct Dir(tempfile::TempDir);
 
 impl Dir {
