@@ -1,14 +1,17 @@
 """Groups of processes on free loopback ports, and the nodes of the `orders` example."""
 
 import atexit
+import contextlib
 import json
 import os
+import signal
 import socket
 import subprocess
 import tempfile
 import time
+import urllib.parse
 import urllib.request
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, Self, TypeVar
 
@@ -76,8 +79,25 @@ class Group:
         self.running[index].kill()
         self.running.pop(index).wait()
 
+    @contextlib.contextmanager
+    def stopped(self, index: int = 0) -> Iterator[None]:
+        self.kill(index)
+        try:
+            yield
+        finally:
+            self.start(index)
+
+    @contextlib.contextmanager
+    def frozen(self, index: int = 0) -> Iterator[None]:
+        """Suspends a process, which keeps its connections and notices nothing."""
+        self.running[index].send_signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            self.running[index].send_signal(signal.SIGCONT)
+
     def log(self) -> str:
-        return "".join(file.read_text() for file in sorted(self.dir.glob("*.log")))
+        return "".join(file.read_text(errors="replace") for file in sorted(self.dir.glob("*.log")))
 
 
 class Orders(Group):
@@ -115,16 +135,21 @@ class Orders(Group):
         return json.loads(self.request(self.admin[min(self.running)], "/api/v1/sources"))["sources"][0]
 
     def balance(self, customer: str) -> int:
-        return int(json.loads(self.request(self.http[0], f"/accounts/{customer}"))["free_cents"])
+        return int(json.loads(self.request(self.http[0], f"/accounts/{urllib.parse.quote(customer)}"))["free_cents"])
 
     def expect_balance(self, customer: str, cents: int) -> None:
         is_there = lambda: self.balance(customer) >= cents and self.source()["lag"] == 0
-        until(f"{customer} has {cents} cents", is_there)
+        try:
+            until(f"{customer} has {cents} cents", is_there, 45)
+        except AssertionError as error:
+            raise AssertionError(self.source(), self.log()[-2_000:]) from error
         assert self.balance(customer) == cents, f"{customer} has {self.balance(customer)} cents instead of {cents}"
 
-    def expect_error(self, text: str) -> None:
+    def expect_error(self, text: str, seconds: float = 10) -> None:
+        """Waits for the source's status to name a cause, from when the node serves it."""
+        until("the node is up", self.source)
         try:
-            until(f"the source reports {text!r}", lambda: text in json.dumps(self.source()))
+            until(f"the source reports {text!r}", lambda: text in json.dumps(self.source()), seconds)
         except AssertionError as error:
             raise AssertionError(self.source()) from error
 

@@ -18,6 +18,10 @@ pub(crate) struct Options {
     #[cfg(feature = "kafka")]
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     kafka: Vec<String>,
+    /// Authenticate to Kafka with the bearer token in this file, which is read again every 5 s.
+    #[cfg(feature = "kafka")]
+    #[arg(long, value_name = "FILE")]
+    kafka_token_file: Option<std::path::PathBuf>,
     /// Read deposits from the stream `deposits` of this NATS server, and publish the accounts'
     /// events to `account-events`. Set this, or nats.url, on all nodes.
     #[cfg(feature = "nats")]
@@ -32,6 +36,24 @@ fn connect(node: NodeBuilder, broker: impl Broker + Clone) -> NodeBuilder {
 }
 
 impl Options {
+    #[cfg(feature = "kafka")]
+    #[allow(clippy::disallowed_methods, reason = "a real broker is never simulated")]
+    fn kafka(
+        &self,
+        config: &Config,
+    ) -> Result<impl Broker + Clone + use<>, duractor_brokers::SettingError> {
+        use std::time::{Duration, SystemTime};
+
+        use duractor_brokers::{Kafka, Token};
+
+        let Some(file) = self.kafka_token_file.clone() else { return Kafka::new(&config.kafka) };
+        Kafka::with_tokens(&config.kafka, move || {
+            let expires = SystemTime::now() + Duration::from_secs(10);
+            let token = std::fs::read_to_string(&file).map(|it| Token::new(it.trim(), expires));
+            async { Ok(token?) }
+        })
+    }
+
     /// Connects the accounts to the broker that the flags or the configuration name, if any.
     pub(crate) fn add(
         &self,
@@ -48,7 +70,7 @@ impl Options {
             (true, true) => {}
             (false, false) => return Err("this service uses either Kafka or NATS, not both".into()),
             #[cfg(feature = "kafka")]
-            (false, _) => node = connect(node, duractor_brokers::Kafka::new(&config.kafka)?),
+            (false, _) => node = connect(node, self.kafka(&config)?),
             #[cfg(feature = "nats")]
             (_, false) => node = connect(node, duractor_brokers::Nats::new(&config.nats)?),
             #[cfg(not(all(feature = "kafka", feature = "nats")))]

@@ -16,7 +16,7 @@ mod settings;
 #[cfg(feature = "nats")]
 pub use async_nats;
 #[cfg(feature = "kafka")]
-pub use kafka::Kafka;
+pub use kafka::{Kafka, Token};
 #[cfg(feature = "nats")]
 pub use nats::Nats;
 pub use settings::SettingError;

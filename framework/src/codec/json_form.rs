@@ -14,6 +14,7 @@ use super::{
         Shape,
         json_schema::JsonSchemas,
         layout::Layout,
+        parse::Unknown,
         render::{RenderError, malformed},
     },
 };
@@ -79,17 +80,31 @@ impl JsonForm {
         json: &[u8],
         max_depth: usize,
     ) -> Result<C, JsonFormError> {
-        let payload = self.payload(json, max_depth)?;
+        self.parse_with(json, max_depth, Unknown::Refused)
+    }
+
+    pub(crate) fn parse_with<C: Command>(
+        &self,
+        json: &[u8],
+        max_depth: usize,
+        unknown: Unknown,
+    ) -> Result<C, JsonFormError> {
+        let payload = self.payload(json, max_depth, unknown)?;
         with_max_depth(MAX_DEPTH, || C::decode(C::VERSION, &payload)).map_err(rejected)
     }
 
-    fn payload(&self, json: &[u8], max_depth: usize) -> Result<Vec<u8>, JsonFormError> {
+    fn payload(
+        &self,
+        json: &[u8],
+        max_depth: usize,
+        unknown: Unknown,
+    ) -> Result<Vec<u8>, JsonFormError> {
         if json::depth(json) > max_depth {
             return Err(JsonFormError::TooDeep(max_depth));
         }
         let json: &RawValue =
             serde_json::from_slice(json).map_err(|it| JsonFormError::Syntax(it.to_string()))?;
-        let payload = self.0.message_from_json(json.get());
+        let payload = self.0.message_from_json(json.get(), unknown);
         payload.map_err(|error| JsonFormError::Mismatch(error.to_string()))
     }
 

@@ -26,6 +26,8 @@ section_with_defaults! {
         pub password: Secret,
         /// A file with further settings of librdkafka, one `NAME=VALUE` to a line.
         pub properties_file: PathBuf,
+        /// Whether sources read topics that are or may be compacted, which removes unread records.
+        pub allow_compacted: bool,
     }
 }
 
@@ -48,5 +50,7 @@ section_with_defaults! {
         pub password: Secret,
         /// A `.creds` file with a user's JWT and seed, or a file with only an NKey seed.
         pub credentials_file: PathBuf,
+        /// The JetStream domain of the streams, if that is not the server's own.
+        pub domain: String,
     }
 }

@@ -534,6 +534,7 @@ pub const KEYS: &[Key] = &[
         Path,
         "File with further librdkafka settings, as NAME=VALUE lines",
     ),
+    key("kafka.allow_compacted", "false", Switch, "Let sources read topics that may be compacted"),
     key("nats.url", "", Path, "URLs of NATS servers, separated by commas"),
     key("nats.ca", "", Path, "CA of the NATS servers' certificates, instead of the system's"),
     key("nats.cert", "", Path, "Client certificate for mutual TLS with NATS"),
@@ -541,6 +542,7 @@ pub const KEYS: &[Key] = &[
     key("nats.username", "", Path, "NATS user name"),
     key("nats.password", "", Path, "Password of nats.username, or a token without it"),
     key("nats.credentials_file", "", Path, "NATS .creds file, or a file with an NKey seed"),
+    key("nats.domain", "", Path, "JetStream domain of the streams, if not the server's own"),
 ];
 
 impl Key {

@@ -58,7 +58,7 @@ impl Kind {
             "journal.url" => Self::Database,
             "backup.url" | "site.backup_url" | "tier.url" | "witness.url" => Self::Location,
             "site.peers" => Self::SitePeers,
-            "site.address" | "kafka.username" | "nats.username" => Self::Text,
+            "site.address" | "kafka.username" | "nats.username" | "nats.domain" => Self::Text,
             "kafka.password" | "nats.password" | "nats.url" => Self::Password,
             _ if is_number => {
                 let unit = UNITS.iter().find(|(suffix, _)| name.ends_with(suffix));

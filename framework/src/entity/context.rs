@@ -135,7 +135,9 @@ impl Context {
         let entity = &self.entity;
         Some(match self.origin.as_deref()? {
             Origin::Delivery { from, number, .. } => format!("delivery {number} of {from}"),
-            Origin::Record { from, number, .. } => format!("record {number} of {from}"),
+            Origin::Record { from, number, .. } => {
+                format!("record {number} of {}", from.as_stored())
+            }
             Origin::Outcome { number, .. } => format!("outcome {number} of {entity}"),
             Origin::Reminder { id, .. } => format!("reminder {id} of {entity}"),
             Origin::Activity { number, .. } => format!("result {number} of {entity}"),

@@ -14,7 +14,7 @@ use crate::{
         envelope::RemoteReply,
         erased_effect::Options,
         error::AskError,
-        system_state::{Origin, Reserved, is_reserved},
+        system_state::{Origin, Reserved, inbox::SenderId, is_reserved},
     },
     runtime::history::records,
     support::task::spawn,
@@ -60,6 +60,7 @@ async fn find(
         for event in chunk.iter().map(|record| &record.event).filter(|it| is_reserved(&it.name)) {
             let decoded = Reserved::decode(&event.name, event.schema_version, &event.payload);
             if let Ok([Reserved::Received { from, number, reply }]) = decoded.as_deref()
+                && let SenderId::Entity(from) = from
                 && (from, *number) == (&delivery.0, delivery.1)
             {
                 return Ok(reply.clone());

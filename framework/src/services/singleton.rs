@@ -282,13 +282,18 @@ impl Singleton {
     /// that would repeat an external effect after a restore.
     pub async fn work_resumed(&self) {
         let Some(shared) = self.shared.upgrade() else { return };
-        if shared.lineage.holds_work(Some(self.epoch)) {
+        if self.is_work_held() {
             tokio::select! {
                 biased;
                 () = self.ending() => {}
                 () = shared.lineage.settled() => {}
             }
         }
+    }
+
+    /// Returns whether [`work_resumed`](Self::work_resumed) would wait.
+    pub(crate) fn is_work_held(&self) -> bool {
+        self.shared.upgrade().is_some_and(|it| it.lineage.holds_work(Some(self.epoch)))
     }
 
     /// Returns the part of the token that all runs in one ownership epoch share.

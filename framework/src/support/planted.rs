@@ -125,6 +125,8 @@ duractor_journal::planted_bugs! {
         OwnedWorkForgotten,
         /// A source that reconnects continues one offset too far.
         ReconnectSkipsRecord,
+        /// A source's checkpoint passes the records that are in flight.
+        CheckpointPassesRecords,
         /// An entity does not recognize a record that it has executed.
         RecordRepeated,
         /// An entity executes a record although its predecessor has failed.

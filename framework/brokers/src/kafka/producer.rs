@@ -5,15 +5,13 @@ use std::time::Duration;
 use duractor::broker::{BrokerError, Message};
 use futures_util::future::try_join_all;
 use rdkafka::{
-    ClientConfig,
-    admin::{AdminClient, AdminOptions, ResourceSpecifier},
     error::KafkaError,
     message::{Header, OwnedHeaders},
     producer::{FutureProducer, FutureRecord},
 };
 use tokio::time::timeout;
 
-use super::client::{self, Detached, LastError, TIMEOUT, classify};
+use super::client::{Detached, Factory, Observer, classify};
 
 /// The time limit for the acknowledgements of one call.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(20);
@@ -24,17 +22,22 @@ const OVERHEAD: usize = 128;
 const HEADER_OVERHEAD: usize = 8;
 
 pub(super) struct Producer {
-    client: Detached<FutureProducer<LastError>>,
+    client: Detached<FutureProducer<Observer>>,
     topic: String,
     max_bytes: usize,
 }
 
 impl Producer {
-    pub(super) async fn new(config: &ClientConfig, topic: &str) -> Result<Self, BrokerError> {
+    /// Creates a producer, given the topic's `max.message.bytes` if that is known.
+    pub(super) fn new(
+        factory: &Factory,
+        topic: &str,
+        topic_limit: Option<usize>,
+    ) -> Result<Self, BrokerError> {
         // Kafka stores the next message for a key after one that is too large, even with
         // idempotence. Neither a message nor a batch may therefore exceed the topic's limit.
-        let own = config.get("message.max.bytes").and_then(|it| it.parse().ok());
-        let limits = [own, topic_limit(config, topic).await?];
+        let own = factory.config.get("message.max.bytes").and_then(|it| it.parse().ok());
+        let limits = [own, topic_limit];
         let max_bytes = limits.into_iter().flatten().min().unwrap_or(DEFAULT_MAX_BYTES);
         let message_bytes = max_bytes.clamp(1_000, 1_000_000_000).to_string();
         let batch_bytes =
@@ -51,7 +54,7 @@ impl Producer {
         // Java's producer chooses the same partitions. A call waits for its messages, so they need
         // no time to accumulate.
         let defaults = [("partitioner", "murmur2_random"), ("linger.ms", "1")];
-        let client = client::create(config, &defaults, &required)?;
+        let client = factory.create(&defaults, &required)?;
         Ok(Self { client, topic: topic.to_owned(), max_bytes })
     }
 
@@ -92,15 +95,4 @@ impl Producer {
         }
         Ok(FutureRecord { key, payload, ..FutureRecord::to(&self.topic).headers(headers) })
     }
-}
-
-/// Returns the topic's `max.message.bytes`, unless the client is not allowed to read it.
-async fn topic_limit(config: &ClientConfig, topic: &str) -> Result<Option<usize>, BrokerError> {
-    let admin: Detached<AdminClient<LastError>> = client::create(config, &[], &[])?;
-    let options = AdminOptions::new().request_timeout(Some(TIMEOUT));
-    let described = admin.describe_configs(&[ResourceSpecifier::Topic(topic)], &options).await;
-    let described = described.map_err(|error| classify(&error, topic))?;
-    let limit =
-        described.iter().flatten().find_map(|it| it.get("max.message.bytes")?.value.as_ref());
-    Ok(limit.and_then(|it| it.parse().ok()))
 }

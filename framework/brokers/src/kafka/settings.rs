@@ -5,9 +5,48 @@ use rdkafka::{ClientConfig, error::KafkaError};
 
 use crate::settings::SettingError;
 
+/// The beginnings of the settings that cannot break a guarantee. All others are ignored, so that a
+/// file that was written for another program, or a new setting of librdkafka, cannot either.
+const HARMLESS: &[&str] = &[
+    // Connections and security
+    "api.version.request.timeout.ms",
+    "bootstrap.servers",
+    "broker.address.",
+    "client.",
+    "connections.max.idle.ms",
+    "enable.sasl.",
+    "enable.ssl.",
+    "https.",
+    "metadata.",
+    "reconnect.",
+    "retry.backoff.",
+    "sasl.",
+    "security.protocol",
+    "socket.",
+    "ssl.",
+    "topic.metadata.",
+    // Tuning
+    "batch.",
+    "compression.",
+    "fetch.",
+    "linger.ms",
+    "max.partition.fetch.bytes",
+    "message.copy.max.bytes",
+    "message.max.bytes",
+    "partitioner",
+    "queued.",
+    "receive.message.max.bytes",
+    "request.timeout.ms",
+    // Diagnosis
+    "debug",
+    "enable.metrics.push",
+    "plugin.library.paths",
+];
+
 pub(super) fn of<'a>(
     section: &KafkaSection,
     properties: impl IntoIterator<Item = (&'a str, &'a str)>,
+    has_tokens: bool,
 ) -> Result<ClientConfig, SettingError> {
     let mut config = ClientConfig::new();
     config.set("bootstrap.servers", section.servers.join(",")).set("client.id", "duractor");
@@ -37,8 +76,9 @@ pub(super) fn of<'a>(
         config.set("sasl.mechanism", section.mechanism.to_uppercase());
         config.set("sasl.username", &section.username).set("sasl.password", password);
     }
-    let transport = if has_tls { "ssl" } else { "plaintext" };
-    config.set("security.protocol", format!("{}{transport}", if has_sasl { "sasl_" } else { "" }));
+    if has_tokens {
+        config.set("sasl.mechanism", "OAUTHBEARER");
+    }
 
     let file = SettingError::read("kafka.properties_file", &section.properties_file)?;
     for (number, line) in (1..).zip(file.iter().flat_map(|it| it.lines()).map(str::trim)) {
@@ -53,6 +93,13 @@ pub(super) fn of<'a>(
         }
     }
     properties.into_iter().try_for_each(|(name, value)| set(&mut config, name, value))?;
+    if config.get("sasl.oauthbearer.method").is_some_and(|it| it.eq_ignore_ascii_case("oidc")) {
+        config.set("sasl.mechanism", "OAUTHBEARER");
+    }
+    if config.get("security.protocol").is_none() {
+        let sasl = if config.get("sasl.mechanism").is_some() { "sasl_" } else { "" };
+        config.set("security.protocol", [sasl, if has_tls { "ssl" } else { "plaintext" }].concat());
+    }
     if config.get("bootstrap.servers").is_none_or(str::is_empty) {
         return Err(SettingError::new("kafka.servers", "give at least one HOST:PORT"));
     }
@@ -65,14 +112,20 @@ fn set(config: &mut ClientConfig, name: &str, value: &str) -> Result<(), Setting
     let name = match name {
         "metadata.broker.list" => "bootstrap.servers",
         "sasl.mechanisms" => "sasl.mechanism",
-        "request.required.acks" => "acks",
-        "delivery.timeout.ms" => "message.timeout.ms",
+        "queue.buffering.max.ms" => "linger.ms",
+        "compression.codec" => "compression.type",
         "fetch.message.max.bytes" => "max.partition.fetch.bytes",
         name => name,
     };
+    let is_harmless = HARMLESS.iter().any(|it| name.starts_with(it));
     match ClientConfig::new().set(name, value).create_native_config() {
-        Ok(_) => {
+        // A random partition for each message would put an entity's events out of order.
+        Ok(_) if is_harmless && (name, value) != ("partitioner", "random") => {
             config.set(name, value);
+            Ok(())
+        }
+        Ok(_) => {
+            tracing::warn!(name, "ignoring a Kafka setting that Duractor chooses itself");
             Ok(())
         }
         Err(KafkaError::ClientConfig(_, reason, ..))

@@ -1,16 +1,12 @@
 //! Converting the configuration into a connection.
 
-use std::time::Duration;
-
-use async_nats::{Client, ConnectErrorKind, ConnectOptions, ServerAddr};
+use async_nats::{ConnectErrorKind, ConnectOptions, ServerAddr};
 use duractor::{broker::BrokerError, config::NatsSection};
 use percent_encoding::percent_decode_str;
 use url::Url;
 
+use super::connection::{Connection, TIMEOUT, Violations};
 use crate::settings::SettingError;
-
-/// The time limit for a request, which is below that of the caller.
-const TIMEOUT: Duration = Duration::from_secs(4);
 
 pub(super) type Adjust = Box<dyn Fn(ConnectOptions) -> ConnectOptions + Send + Sync>;
 
@@ -45,13 +41,13 @@ impl Connector {
             servers.push(ServerAddr::from_url(url).map_err(|_| invalid())?);
         }
         let connector = Self { servers, section: section.clone(), login, adjust };
-        connector.options().map(|_| connector)
+        connector.options(ConnectOptions::new()).map(|_| connector)
     }
 
     /// Reads the files again, so that they can be renewed.
-    fn options(&self) -> Result<ConnectOptions, SettingError> {
+    fn options(&self, options: ConnectOptions) -> Result<ConnectOptions, SettingError> {
         let NatsSection { ca, cert, key, credentials_file, .. } = &self.section;
-        let options = ConnectOptions::new().name("duractor").connection_timeout(TIMEOUT);
+        let options = options.name("duractor").connection_timeout(TIMEOUT);
         let mut options = match self.login.clone() {
             [user, password] if user.is_empty() && password.is_empty() => options,
             [user, password] if user.is_empty() || password.is_empty() => {
@@ -88,10 +84,11 @@ impl Connector {
         Ok((self.adjust)(options))
     }
 
-    pub(super) async fn connect(&self) -> Result<Client, BrokerError> {
+    pub(super) async fn connect(&self) -> Result<Connection, BrokerError> {
+        let (violations, options) = Violations::observe(ConnectOptions::new());
         let options =
-            self.options().map_err(|error| BrokerError::Unavailable(error.to_string()))?;
-        options.connect(&self.servers[..]).await.map_err(|error| {
+            self.options(options).map_err(|error| BrokerError::Unavailable(error.to_string()))?;
+        let client = options.connect(&self.servers[..]).await.map_err(|error| {
             let servers = self.servers.iter().map(|it| format!("{}:{}", it.host(), it.port()));
             let text = format!("{}: {error}", servers.collect::<Vec<_>>().join(", "));
             match error.kind() {
@@ -100,6 +97,7 @@ impl Connector {
                 }
                 _ => BrokerError::Unavailable(text),
             }
-        })
+        })?;
+        Ok(Connection::new(client, &self.section.domain, violations))
     }
 }

@@ -1,18 +1,20 @@
 //! The client for NATS JetStream.
 
 mod connect;
+mod connection;
+mod consumer;
+mod direct;
 mod reader;
+mod streams;
 mod subject;
 
-use std::{collections::BTreeMap, fmt::Display, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 use async_nats::{
     ConnectOptions, HeaderMap, HeaderName, HeaderValue,
-    connection::State,
     jetstream::{
-        self, Context, ErrorCode,
-        context::{GetStreamErrorKind, PublishError, PublishErrorKind},
-        stream::{RetentionPolicy, Stream},
+        self, ErrorCode,
+        context::{PublishError, PublishErrorKind},
     },
 };
 use duractor::{
@@ -22,7 +24,12 @@ use duractor::{
 use futures_util::{StreamExt, TryStreamExt, stream, stream::BoxStream};
 use tokio::sync::Mutex;
 
-use self::{connect::Connector, reader::Reader};
+use self::{
+    connect::Connector,
+    connection::{Connection, unavailable},
+    reader::Reader,
+    streams::Streams,
+};
 use crate::settings::SettingError;
 
 /// The most messages that one call publishes at a time.
@@ -32,8 +39,9 @@ const IN_FLIGHT: usize = 256;
 /// connection.
 ///
 /// A topic is a stream with limits retention, which has one partition. A record's key is its subject
-/// without the first token, and a message is published to `STREAM.KEY`. Dots, spaces and wildcards in
-/// a key are percent-encoded.
+/// without the first token, and a message is published to `STREAM.KEY`. Dots, white space, control
+/// characters and wildcards in a key are percent-encoded, and so is a `%` that would be read as
+/// such an escape. All other characters stand for themselves.
 ///
 /// # Examples
 ///
@@ -46,10 +54,10 @@ const IN_FLIGHT: usize = 256;
 /// # Ok::<(), duractor::BoxError>(())
 /// ```
 #[derive(Clone)]
-pub struct Nats(Arc<(Connector, Mutex<Option<Context>>)>);
-
-fn unavailable(error: impl Display) -> BrokerError {
-    BrokerError::Unavailable(error.to_string())
+pub struct Nats {
+    connector: Arc<Connector>,
+    connection: Arc<Mutex<Option<Connection>>>,
+    streams: Arc<Streams>,
 }
 
 impl Nats {
@@ -62,7 +70,8 @@ impl Nats {
         Self::with_options(section, |options| options)
     }
 
-    /// Like [`new`](Self::new), with a function that changes the options of each connection.
+    /// Like [`new`](Self::new), with a function that changes the options of each connection. If
+    /// it sets an event callback, a missing permission is reported only as a timeout.
     ///
     /// # Errors
     ///
@@ -71,74 +80,41 @@ impl Nats {
         section: &NatsSection,
         adjust: impl Fn(ConnectOptions) -> ConnectOptions + Send + Sync + 'static,
     ) -> Result<Self, SettingError> {
-        Ok(Self(Arc::new((Connector::new(section, Box::new(adjust))?, Mutex::default()))))
+        let connector = Arc::new(Connector::new(section, Box::new(adjust))?);
+        Ok(Self { connector, connection: Arc::default(), streams: Arc::default() })
     }
 
-    async fn context(&self) -> Result<Context, BrokerError> {
-        let (connector, current) = &*self.0;
-        let mut current = current.lock().await;
-        // The client would reconnect by itself, but would not say why that fails.
-        current.take_if(|it| it.client().connection_state() != State::Connected);
+    async fn connection(&self) -> Result<Connection, BrokerError> {
+        let mut current = self.connection.lock().await;
+        current.take_if(|it| !it.is_usable());
         Ok(match &*current {
-            Some(context) => context.clone(),
-            None => current.insert(jetstream::new(connector.connect().await?)).clone(),
+            Some(connection) => connection.clone(),
+            None => current.insert(self.connector.connect().await?).clone(),
         })
     }
+}
 
-    async fn stream(&self, name: &str) -> Result<Stream, BrokerError> {
-        self.context().await?.get_stream(name).await.map_err(|error| match error.kind() {
-            GetStreamErrorKind::JetStream(it) if it.error_code() == ErrorCode::STREAM_NOT_FOUND => {
-                BrokerError::NotFound(name.to_owned())
+async fn send(connection: &Connection, topic: &str, message: Message) -> Result<(), BrokerError> {
+    let subject = subject::of(topic, message.key.as_deref().unwrap_or_default());
+    let (headers, payload) = (headers(&message)?, message.value.unwrap_or_default());
+    let sent = connection.jetstream.publish_with_headers(subject, headers, payload);
+    match connection.answer(|| topic.to_owned(), async { sent.await?.await }).await? {
+        // The header `Nats-Expected-Stream` would be stored, and older mirrors would check it again.
+        Ok(ack) if ack.stream == topic => Ok(()),
+        Ok(ack) => Err(unavailable(format!(
+            "the subjects {topic}.> belong to the stream {:?} instead of {topic:?}",
+            ack.stream
+        ))),
+        Err(error) if is_too_large(&error) => Err(BrokerError::Rejected(error.to_string())),
+        Err(error) if error.kind() == PublishErrorKind::StreamNotFound => {
+            if let Err(missing @ BrokerError::NotFound(_)) = streams::get(connection, topic).await {
+                return Err(missing);
             }
-            _ => unavailable(error),
-        })
-    }
-
-    /// Returns a stream that keeps its messages after they are read, with its bounds.
-    async fn readable(&self, name: &str) -> Result<(Stream, Bounds), BrokerError> {
-        let stream = self.stream(name).await?;
-        let info = stream.cached_info();
-        if info.config.retention != RetentionPolicy::Limits {
-            return Err(BrokerError::Rejected(format!(
-                "the stream {name:?} needs limits retention"
-            )));
+            Err(unavailable(format!(
+                "the stream {topic:?} has no leader, or lacks the subjects {topic}.>"
+            )))
         }
-        if info.config.max_messages_per_subject > 0 && !info.config.discard_new_per_subject {
-            return Err(BrokerError::Rejected(format!(
-                "the stream {name:?} has a limit per subject, which would remove unread records; \
-                 limit it by age or size instead"
-            )));
-        }
-        // The replicas of a stream without a leader may answer with old bounds.
-        if info.cluster.as_ref().is_some_and(|it| it.leader.is_none()) {
-            return Err(unavailable(format!("the stream {name:?} has no leader")));
-        }
-        let (first, end) = (info.state.first_sequence.max(1), info.state.last_sequence + 1);
-        let topic_id = Some(info.created.unix_timestamp_nanos() as u64);
-        Ok((stream, Bounds { first, end, topic_id }))
-    }
-
-    async fn send(
-        &self,
-        context: &Context,
-        topic: &str,
-        message: Message,
-    ) -> Result<(), BrokerError> {
-        let subject = subject::of(topic, message.key.as_deref().unwrap_or_default());
-        let headers = headers(topic, &message)?;
-        let sent =
-            context.publish_with_headers(subject, headers, message.value.unwrap_or_default());
-        match async { sent.await?.await }.await {
-            Ok(_) => Ok(()),
-            Err(error) if is_too_large(&error) => Err(BrokerError::Rejected(error.to_string())),
-            Err(error) if error.kind() == PublishErrorKind::StreamNotFound => {
-                self.stream(topic).await?;
-                Err(unavailable(format!(
-                    "the stream {topic:?} has no leader, or lacks the subjects {topic}.>"
-                )))
-            }
-            Err(error) => Err(unavailable(error)),
-        }
+        Err(error) => Err(unavailable(error)),
     }
 }
 
@@ -151,14 +127,13 @@ fn is_too_large(error: &PublishError) -> bool {
         || cause.is_some_and(|it| CODES.contains(&it.error_code()))
 }
 
-fn headers(topic: &str, message: &Message) -> Result<HeaderMap, BrokerError> {
+fn headers(message: &Message) -> Result<HeaderMap, BrokerError> {
     let mut headers = HeaderMap::new();
     let mut add = |name: &str, value: &str| {
         let parsed = name.parse::<HeaderName>().ok().zip(value.parse::<HeaderValue>().ok());
         let invalid = || BrokerError::Rejected(format!("NATS cannot carry the header {name:?}"));
         parsed.map(|(name, value)| headers.append(name, value)).ok_or_else(invalid)
     };
-    add("Nats-Expected-Stream", topic)?;
     for (name, value) in &message.headers {
         add(name, value)?;
         // The binding of CloudEvents for NATS has its own name for this.
@@ -167,22 +142,21 @@ fn headers(topic: &str, message: &Message) -> Result<HeaderMap, BrokerError> {
         }
     }
     for (name, value) in &message.attributes {
-        let value = subject::attribute(value);
-        add(&format!("ce-{name}"), &value)?;
-        if name == "id" {
-            add("Nats-Msg-Id", &value)?;
-        }
+        add(&format!("ce-{name}"), &subject::attribute(value))?;
+    }
+    if let Some(id) = &message.deduplication_id {
+        add("Nats-Msg-Id", &subject::attribute(id))?;
     }
     Ok(headers)
 }
 
 impl Broker for Nats {
     fn partitions<'a>(&'a self, topic: &'a str) -> BrokerFuture<'a, u32> {
-        Box::pin(async { self.readable(topic).await.map(|_| 1) })
+        Box::pin(async { self.bounds(topic, 0).await.map(|_| 1) })
     }
 
     fn bounds<'a>(&'a self, topic: &'a str, _: u32) -> BrokerFuture<'a, Bounds> {
-        Box::pin(async { Ok(self.readable(topic).await?.1) })
+        Box::pin(async { Ok(self.streams.readable(&self.connection().await?, topic).await?.1) })
     }
 
     fn read(
@@ -193,9 +167,8 @@ impl Broker for Nats {
     ) -> BoxStream<'static, Result<Fetched, BrokerError>> {
         let (nats, topic) = (self.clone(), topic.to_owned());
         let open = async move {
-            let max_payload = nats.context().await?.client().max_payload();
-            let (stream, bounds) = nats.readable(&topic).await?;
-            let reader = Reader::open(stream, from..bounds.end, max_payload).await?;
+            let reader =
+                Reader::open(nats.connection().await?, nats.streams, (&topic, from)).await?;
             let next = async |mut it: Reader| Ok(Some((it.next().await?, it)));
             Ok(stream::try_unfold(reader, next))
         };
@@ -206,11 +179,12 @@ impl Broker for Nats {
         Box::pin(async move {
             // JetStream stores a message although an earlier one has failed, so each key has only
             // one in flight.
-            let (context, mut by_key) = (&self.context().await?, BTreeMap::<_, Vec<_>>::new());
+            let (connection, mut by_key) =
+                (&self.connection().await?, BTreeMap::<_, Vec<_>>::new());
             messages.into_iter().for_each(|it| by_key.entry(it.key.clone()).or_default().push(it));
             let in_order = |messages: Vec<Message>| async move {
                 for message in messages {
-                    self.send(context, topic, message).await?;
+                    send(connection, topic, message).await?;
                 }
                 Ok(())
             };

@@ -55,28 +55,44 @@ pub(crate) fn shorten(text: &str) -> String {
     }
 }
 
+/// What happens to the members of an object that are not fields of its type.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Unknown {
+    Refused,
+    Ignored,
+}
+
 type Written = Result<(), Mismatch>;
 
 impl Shape {
     /// Encodes the fields of an event from valid JSON without surrounding whitespace.
     pub(crate) fn fields_from_json(&self, json: &str) -> Result<Vec<u8>, Mismatch> {
-        self.encode_json(Encoding::Postcard, json)
+        self.encode_json(Encoding::Postcard, json, Unknown::Refused)
     }
 
     /// Encodes the fields of a command. A single unnamed field never has an array around it. If a
     /// type needs a self-describing format, all fields stay JSON, and only decoding checks them.
-    pub(crate) fn message_from_json(&self, json: &str) -> Result<Vec<u8>, Mismatch> {
+    pub(crate) fn message_from_json(
+        &self,
+        json: &str,
+        unknown: Unknown,
+    ) -> Result<Vec<u8>, Mismatch> {
         let stays_json = self.contains(|ty| *ty == Type::Any);
         let encoding = if stays_json { Encoding::Json } else { Encoding::Postcard };
         match self.only_field() {
-            Some(_) => self.encode_json(encoding, &format!("[{json}]")),
-            None => self.encode_json(encoding, json),
+            Some(_) => self.encode_json(encoding, &format!("[{json}]"), unknown),
+            None => self.encode_json(encoding, json, unknown),
         }
     }
 
-    fn encode_json(&self, encoding: Encoding, json: &str) -> Result<Vec<u8>, Mismatch> {
+    fn encode_json(
+        &self,
+        encoding: Encoding,
+        json: &str,
+        unknown: Unknown,
+    ) -> Result<Vec<u8>, Mismatch> {
         let out = encoding.prefix();
-        let mut writer = Writer { shape: self, encoding, out, depth: 0, read_bytes: 0 };
+        let mut writer = Writer { shape: self, encoding, unknown, out, depth: 0, read_bytes: 0 };
         let has_no_fields = match &self.root {
             Type::Tuple(items) => items.is_empty(),
             Type::Struct(fields) => fields.is_empty(),
@@ -84,6 +100,7 @@ impl Shape {
         };
         match &self.root {
             _ if has_no_fields && ["{}", "[]"].contains(&json) => {}
+            _ if has_no_fields && unknown == Unknown::Ignored && json.starts_with('{') => {}
             // A single unnamed field needs no array around it.
             Type::Tuple(items) if items.len() == 1 && !json.starts_with('[') => {
                 writer.value(&items[0], json)?;
@@ -173,6 +190,7 @@ fn names(members: &[Member]) -> String {
 struct Writer<'a> {
     shape: &'a Shape,
     encoding: Encoding,
+    unknown: Unknown,
     out: Vec<u8>,
     depth: usize,
     read_bytes: usize,
@@ -239,6 +257,9 @@ impl<'a> Writer<'a> {
         let mut values = vec![None; fields.len()];
         for (name, value) in &given {
             let Some(at) = fields.iter().position(|field| field.is_named(name)) else {
+                if self.unknown == Unknown::Ignored {
+                    continue;
+                }
                 let name = shorten(name);
                 let known = names(fields);
                 return Err(Mismatch::new(format!("unknown field {name:?}; expected [{known}]")));

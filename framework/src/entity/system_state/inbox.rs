@@ -27,9 +27,47 @@ const QUIET_MS: u64 = 2 * 60 * 60 * 1000;
 /// duplicate finds it in the journal.
 const REPLY_AGE_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// The kind of the senders that stand for a broker's partitions. Such a sender has a reply only if
-/// its newest record was abandoned.
+/// The kind of the entities that store the positions of sources, and of their partitions' ids.
 pub(crate) const SOURCE_KIND: &str = "duractor.source";
+
+/// A broker's partition as a sender. It has a reply only if its newest record was abandoned.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct PartitionId(EntityId);
+
+impl PartitionId {
+    /// Returns the id for a partition's random number.
+    pub(crate) fn new(number: u64) -> Self {
+        Self(EntityId::new(SOURCE_KIND, &format!("{number:x}")).expect("the key is short"))
+    }
+
+    /// Returns the form in which the id is stored and sent.
+    pub(crate) fn as_stored(&self) -> &EntityId {
+        &self.0
+    }
+}
+
+/// The sender of a delivery or a record. Both are stored and sent as an entity's id.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(from = "EntityId", into = "EntityId")]
+pub(crate) enum SenderId {
+    Entity(EntityId),
+    Partition(PartitionId),
+}
+
+impl From<EntityId> for SenderId {
+    fn from(stored: EntityId) -> Self {
+        match stored.kind() {
+            SOURCE_KIND => Self::Partition(PartitionId(stored)),
+            _ => Self::Entity(stored),
+        }
+    }
+}
+
+impl From<SenderId> for EntityId {
+    fn from((SenderId::Entity(id) | SenderId::Partition(PartitionId(id))): SenderId) -> Self {
+        id
+    }
+}
 
 /// The newest delivery from one sender. This type is stored, so its fields must stay in this order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,6 +95,7 @@ pub(crate) enum DedupResult {
 #[derive(Debug, Default)]
 pub(crate) struct Inbox {
     senders: BTreeMap<EntityId, LastDelivery>,
+    partitions: BTreeMap<PartitionId, LastDelivery>,
     /// The senders ordered by last activity, oldest first.
     by_age: BTreeSet<(Timestamp, EntityId)>,
     /// Like `by_age`, for the senders whose replies are kept.
@@ -66,23 +105,23 @@ pub(crate) struct Inbox {
 }
 
 impl Inbox {
-    pub(super) fn new(senders: Vec<(EntityId, LastDelivery)>, forgotten: Timestamp) -> Self {
-        let senders: BTreeMap<_, _> = senders.into_iter().collect();
-        let entities = || senders.iter().filter(|(id, _)| id.kind() != SOURCE_KIND);
-        let by_age = entities().map(|(id, last)| (last.at, id.clone())).collect();
-        let replied = entities().filter(|(_, last)| last.reply.is_some());
-        let replied = replied.map(|(id, last)| (last.at, id.clone())).collect();
-        Self { senders, by_age, replied, forgotten }
+    pub(super) fn new(senders: Vec<(SenderId, LastDelivery)>, forgotten: Timestamp) -> Self {
+        let mut inbox = Self { forgotten, ..Self::default() };
+        senders.into_iter().for_each(|(from, last)| inbox.insert(from, last));
+        inbox
     }
 
     pub(super) fn section(&self) -> Section {
-        let senders = self.senders.iter().map(|(id, last)| (id.clone(), last.clone())).collect();
+        let entities = self.senders.iter().map(|(id, it)| (SenderId::Entity(id.clone()), it));
+        let partitions =
+            self.partitions.iter().map(|(id, it)| (SenderId::Partition(id.clone()), it));
+        let senders = entities.chain(partitions).map(|(id, last)| (id, last.clone())).collect();
         Section::Inbox { senders, forgotten: self.forgotten }
     }
 
     /// Returns the number of senders.
     pub(crate) fn len(&self) -> usize {
-        self.senders.len()
+        self.senders.len() + self.partitions.len()
     }
 
     /// Returns the number of a sender's newest delivery.
@@ -106,8 +145,13 @@ impl Inbox {
     }
 
     /// Classifies a broker's record, which must follow the one numbered `after` unless that is 0.
-    pub(crate) fn classify_record(&self, from: &EntityId, number: u64, after: u64) -> DedupResult {
-        match self.senders.get(from).filter(|_| !planted!(RecordRepeated)) {
+    pub(crate) fn classify_record(
+        &self,
+        from: &PartitionId,
+        number: u64,
+        after: u64,
+    ) -> DedupResult {
+        match self.partitions.get(from).filter(|_| !planted!(RecordRepeated)) {
             Some(last) if number == last.number => DedupResult::Repeat(last.reply.clone()),
             Some(last) if number < last.number => DedupResult::Repeat(None),
             Some(last) if last.number >= after && last.reply.is_none() => DedupResult::New,
@@ -121,22 +165,28 @@ impl Inbox {
         self.by_age.first().is_some_and(|(at, _)| at.0.saturating_add(QUIET_MS) < now.0)
     }
 
-    pub(super) fn add(&mut self, from: EntityId, last: LastDelivery, settings: &EntitySettings) {
-        if from.kind() == SOURCE_KIND {
-            return drop(self.senders.insert(from, last));
-        }
-        if let Some(before) = self.senders.get(&from) {
-            let key = (before.at, from.clone());
-            self.by_age.remove(&key);
-            self.replied.remove(&key);
-        } else {
-            while self.senders.len() >= settings.senders && self.can_evict(last.at) {
+    pub(super) fn add(&mut self, from: SenderId, last: LastDelivery, settings: &EntitySettings) {
+        if matches!(&from, SenderId::Entity(id) if !self.senders.contains_key(id)) {
+            while self.len() >= settings.senders && self.can_evict(last.at) {
                 self.forget();
             }
         }
-        self.by_age.insert((last.at, from.clone()));
-        self.replied.extend(last.reply.is_some().then(|| (last.at, from.clone())));
-        self.senders.insert(from, last);
+        self.insert(from, last);
+    }
+
+    fn insert(&mut self, from: SenderId, last: LastDelivery) {
+        let from = match from {
+            SenderId::Entity(id) => id,
+            SenderId::Partition(id) => return drop(self.partitions.insert(id, last)),
+        };
+        let (at, has_reply) = (last.at, last.reply.is_some());
+        if let Some(before) = self.senders.insert(from.clone(), last) {
+            let key = (before.at, from.clone());
+            self.by_age.remove(&key);
+            self.replied.remove(&key);
+        }
+        self.replied.extend(has_reply.then(|| (at, from.clone())));
+        self.by_age.insert((at, from));
     }
 
     /// Drops the old replies. Their deliveries are still recognized as duplicates.

@@ -46,7 +46,7 @@ use self::{
     deletion::LastDeletion,
     held::Preparations,
     imported::Imported,
-    inbox::{Inbox, LastDelivery},
+    inbox::{Inbox, LastDelivery, SenderId},
     inherited::Inherited,
     outbox::{DeadLetter, Outbox, Pending},
     reminders::{Reminder, Reminders},
@@ -88,7 +88,7 @@ pub(crate) enum Reserved {
     Undelivered { number: u64, reason: String },
     /// A command delivered by another entity was executed in this batch.
     #[event(name = "duractor.received")]
-    Received { from: EntityId, number: u64, reply: Option<Bytes> },
+    Received { from: SenderId, number: u64, reply: Option<Bytes> },
     /// A reminder was set.
     #[event(name = "duractor.remind")]
     Remind { name: String, id: u64, due: Timestamp, every_ms: u64, call: Call },
@@ -155,7 +155,7 @@ enum Section {
     #[event(name = "outbox")]
     Outbox { last: u64, pending: Vec<(u64, Pending)>, dead: u64, letters: Vec<DeadLetter> },
     #[event(name = "inbox")]
-    Inbox { senders: Vec<(EntityId, LastDelivery)>, forgotten: Timestamp },
+    Inbox { senders: Vec<(SenderId, LastDelivery)>, forgotten: Timestamp },
     #[event(name = "reminders")]
     Reminders { last: u64, reminders: Vec<(String, Reminder)> },
     #[event(name = "prepared")]
@@ -323,7 +323,9 @@ impl SystemState {
             Reserved::Delivered { number } => drop(outbox.remove(number)),
             Reserved::Undelivered { number, reason } => outbox.dead_letter(number, reason),
             Reserved::Received { from, number, reply } => {
-                if let Some(retried) = retry::retried_by(&from) {
+                if let SenderId::Entity(from) = &from
+                    && let Some(retried) = retry::retried_by(from)
+                {
                     outbox.discard_letter(retried);
                 }
                 inbox.add(from, LastDelivery { number, at, reply }, settings);

@@ -9,7 +9,7 @@ use duractor_journal::{EntityId, Timestamp};
 use super::{
     AssignedNumbers, Call, Reserved, SystemState, Then,
     activities::{CallFilter, CallKey, FailedAttempt, Stop, Waiter},
-    inbox::{DedupResult, Inbox},
+    inbox::{DedupResult, Inbox, PartitionId, SenderId},
     outbox::{MAX_DEAD_LETTERS, floor},
     reminders::Reminders,
 };
@@ -67,7 +67,7 @@ pub(crate) enum Origin {
     /// A delivery from another entity.
     Delivery { from: EntityId, number: u64, since: Timestamp, wants_reply: bool },
     /// A broker's record, which must follow the one numbered `after` unless that is 0.
-    Record { from: EntityId, number: u64, after: u64 },
+    Record { from: PartitionId, number: u64, after: u64 },
     /// The outcome of one of the entity's own deliveries.
     Outcome { number: u64, given_up: Option<String> },
     /// A reminder that is due.
@@ -246,9 +246,14 @@ impl Origin {
     /// is the command's reply.
     pub(crate) fn completion_event(&self, reply: Option<Bytes>) -> Reserved {
         match self {
-            Origin::Delivery { from, number, .. } | Origin::Record { from, number, .. } => {
-                Reserved::Received { from: from.clone(), number: *number, reply }
+            Origin::Delivery { from, number, .. } => {
+                Reserved::Received { from: SenderId::Entity(from.clone()), number: *number, reply }
             }
+            Origin::Record { from, number, .. } => Reserved::Received {
+                from: SenderId::Partition(from.clone()),
+                number: *number,
+                reply,
+            },
             Origin::Outcome { number, given_up: None } => Reserved::Delivered { number: *number },
             Origin::Outcome { number, given_up: Some(reason) } => {
                 Reserved::Undelivered { number: *number, reason: reason.clone() }

@@ -103,7 +103,7 @@ impl SystemState {
         // a duplicate.
         let number = self.assigned_numbers().delivery.max(floor(now)) + 1;
         let Pending { to, call, then, .. } = letter.pending.clone();
-        let received = Reserved::Received { from, number, reply: None };
+        let received = Reserved::Received { from: from.into(), number, reply: None };
         (Retry::Queued(number), vec![received, Reserved::Deliver { number, to, call, then }])
     }
 
@@ -113,7 +113,8 @@ impl SystemState {
         let letters = self.outbox().into_iter().flat_map(|outbox| outbox.letters());
         let selected = letters.filter(|it| number.is_none_or(|number| it.number == number));
         let senders = selected.filter_map(|letter| sender(letter.number)).take(limit);
-        senders.map(|from| Reserved::Received { from, number: DISCARDED, reply: None }).collect()
+        let received = |from| Reserved::Received { from, number: DISCARDED, reply: None };
+        senders.map(Into::into).map(received).collect()
     }
 }
 

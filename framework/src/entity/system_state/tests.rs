@@ -66,7 +66,7 @@ fn event_encodings_are_stable() {
     let then = Some(Then { command: "T".into(), version: 1 });
     let deliver = Reserved::Deliver { number: 7, to: id("1"), call: call(), then };
     let undelivered = Reserved::Undelivered { number: 7, reason: "r".into() };
-    let received = Reserved::Received { from: id("1"), number: 7, reply: Some("r".into()) };
+    let received = Reserved::Received { from: id("1").into(), number: 7, reply: Some("r".into()) };
     let cancelled = Reserved::ReminderCancelled { name: "n".into() };
     let called = Reserved::Called { number: 7, key: [1; 16], input: call() };
     let attempt = FailedAttempt { revision: 8, error: "e".into(), retry_at: Timestamp(300) };
@@ -113,7 +113,7 @@ fn section_encodings_are_stable() {
     let letters = vec![DeadLetter { number: 8, pending: pending(), reason: "r".into() }];
     let outbox = Section::Outbox { last: 9, pending: vec![(7, pending())], dead: 1, letters };
     let last = LastDelivery { number: 7, at: Timestamp(3), reply: None };
-    let inbox = Section::Inbox { senders: vec![(id("1"), last)], forgotten: Timestamp(4) };
+    let inbox = Section::Inbox { senders: vec![(id("1").into(), last)], forgotten: Timestamp(4) };
     let reminder = Reminder { id: 7, due: Timestamp(300), every_ms: 0, call: call() };
     let reminders = Section::Reminders { last: 9, reminders: vec![("n".into(), reminder)] };
     let prepared = Section::Prepared { last: 7, held: Some(held()) };
@@ -158,7 +158,7 @@ fn full() -> SystemState {
         deliver(3, "a"),
         Reserved::Delivered { number: 2 },
         Reserved::Undelivered { number: 1, reason: "no".into() },
-        Reserved::Received { from: id("s"), number: 5, reply: None },
+        Reserved::Received { from: id("s").into(), number: 5, reply: None },
         reminder(1, 50, 0),
     ];
     for event in events {
@@ -222,7 +222,8 @@ fn old_delivery_from_evicted_sender_is_rejected() {
     let settings = settings().senders(1);
     let number = |decided: u64| outbox::floor(Timestamp(decided)) + 1;
     let receive = |meta: &mut SystemState, from: &str, decided: u64, at: u64| {
-        let received = Reserved::Received { from: id(from), number: number(decided), reply: None };
+        let received =
+            Reserved::Received { from: id(from).into(), number: number(decided), reply: None };
         meta.apply(received, Timestamp(at), &settings);
     };
     let judge = |meta: &SystemState, from, decided| classify(meta, from, number(decided), decided);
@@ -281,7 +282,8 @@ fn recreated_entity_does_not_reuse_numbers() {
     let (before, recreated) = (given(412, 1_000), given(1, 2_000));
     assert!(recreated.reminder > before.reminder);
     let mut receiver = SystemState::default();
-    let received = Reserved::Received { from: id("s"), number: before.delivery, reply: None };
+    let received =
+        Reserved::Received { from: id("s").into(), number: before.delivery, reply: None };
     receiver.apply(received, Timestamp(1_000), &settings());
     assert_eq!(classify(&receiver, "s", recreated.delivery, 2_000), DedupResult::New);
 }

@@ -610,9 +610,8 @@ impl Phase {
 /// Returns the sender and number of a command that is a delivery.
 fn delivery_of(envelope: &BoxEnvelope) -> Option<(EntityId, u64)> {
     match envelope.options().origin.as_deref()? {
-        Origin::Delivery { from, number, .. } | Origin::Record { from, number, .. } => {
-            Some((from.clone(), *number))
-        }
+        Origin::Delivery { from, number, .. } => Some((from.clone(), *number)),
+        Origin::Record { from, number, .. } => Some((from.as_stored().clone(), *number)),
         Origin::Outcome { .. } | Origin::Reminder { .. } | Origin::Activity { .. } => None,
     }
 }

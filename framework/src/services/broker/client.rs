@@ -8,8 +8,8 @@ use futures_util::{future::BoxFuture, stream::BoxStream};
 use tokio::time::timeout;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The time limit for a reader's request to a broker.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time limit for a reader's request, which lets a status name a silent broker within 10 s.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// The result of a request to a [`Broker`].
 pub type BrokerFuture<'a, T> = BoxFuture<'a, Result<T, BrokerError>>;
@@ -25,10 +25,25 @@ pub trait Broker: Send + Sync + 'static {
     /// Returns the offsets that a partition has now.
     fn bounds<'a>(&'a self, topic: &'a str, partition: u32) -> BrokerFuture<'a, Bounds>;
 
+    /// Returns the offset after a partition's last stored record, if an open transaction can put
+    /// that beyond its [bounds](Bounds::end). The lag is measured to there. Defaults to `None`.
+    fn high_watermark<'a>(&'a self, topic: &'a str, at: u32) -> BrokerFuture<'a, Option<u64>> {
+        let _ = (topic, at);
+        Box::pin(async { Ok(None) })
+    }
+
+    /// Returns whether records are known to be removed only from the start of a topic. If one that
+    /// was read is then missing elsewhere, the topic counts as replaced. Defaults to `false`.
+    fn is_append_only(&self, topic: &str) -> bool {
+        let _ = topic;
+        false
+    }
+
     /// Reads a partition in order from an offset within its bounds, and then waits for more records.
     ///
     /// The stream must return [`Fetched::End`] when it first has no further record. It may repeat
-    /// records, but must fail rather than leave one out. It is dropped after an error.
+    /// records, but must fail rather than leave one out, or continue in a topic that was replaced.
+    /// It is dropped after an error.
     fn read(
         &self,
         topic: &str,
@@ -55,6 +70,14 @@ impl<B: Broker + ?Sized> Broker for Arc<B> {
 
     fn bounds<'a>(&'a self, topic: &'a str, partition: u32) -> BrokerFuture<'a, Bounds> {
         (**self).bounds(topic, partition)
+    }
+
+    fn high_watermark<'a>(&'a self, topic: &'a str, at: u32) -> BrokerFuture<'a, Option<u64>> {
+        (**self).high_watermark(topic, at)
+    }
+
+    fn is_append_only(&self, topic: &str) -> bool {
+        (**self).is_append_only(topic)
     }
 
     fn read(
@@ -99,6 +122,15 @@ pub enum BrokerError {
     /// The broker will never accept a message or a request, for example because of its size.
     #[error("the broker rejects the request: {0}")]
     Rejected(String),
+    /// The next records fail their checksum.
+    #[error(
+        "the batch of records at offset {offset} is damaged; make an intact replica the leader, or \
+         give up its records with `duractor sources seek` to the offset after the batch"
+    )]
+    Damaged {
+        /// The first offset that cannot be read.
+        offset: u64,
+    },
 }
 
 /// The offsets of a partition.
@@ -176,6 +208,9 @@ pub struct Message {
     pub headers: Vec<(String, String)>,
     /// The CloudEvents attributes, which each broker turns into headers in its own way.
     pub attributes: Vec<(String, String)>,
+    /// The id by which a broker may drop a repeated attempt. A [`Publisher`](super::Publisher) sets
+    /// it. Unlike the attribute `id`, it changes when events are published again on purpose.
+    pub deduplication_id: Option<String>,
 }
 
 impl Message {

@@ -12,9 +12,12 @@ use super::{
     client::{BrokerError, Fetched, Record, in_time},
     position::find,
     progress::{Attached, Letter, MAX_LETTERS, Order, Partition},
-    receiver::{Numbered, Sender, brief, sender_id},
+    receiver::{Numbered, Sender, brief},
 };
-use crate::{entity::erased_effect::BoxError, support::task::Backoff};
+use crate::{
+    entity::{erased_effect::BoxError, system_state::inbox::PartitionId},
+    support::task::Backoff,
+};
 
 /// The most records that a retry reads past, rather than opening the partition again.
 const MAX_DISTANCE: u64 = 10_000;
@@ -84,7 +87,7 @@ async fn retry_all(
     sender: u64,
     retries: Vec<(u64, u64, u64)>,
 ) -> Result<(), BoxError> {
-    let (source, from) = (&node.source, sender_id(sender)?);
+    let (source, from) = (&node.source, PartitionId::new(sender));
     let bounds = in_time(source.broker.bounds(&source.topic, partition)).await?;
     let (mut open, mut outcomes) = (None, Vec::new());
     for (number, offset, hash) in retries {

@@ -7,10 +7,12 @@ use duractor_journal::Timestamp;
 use super::{
     client::{Bounds, BrokerError, in_time},
     metrics::LocalSources,
-    position::{Mismatch, compare, verify},
+    position::{Mismatch, verify},
     progress::{Attached, Checkpoint, Cursor, List, Order, Partition},
 };
 use crate::{entity::error::AskError, runtime::node_context::NodeContext};
+
+const WORK_PAUSED: &str = "a restore has paused all work; run `duractor work resume`";
 
 /// A handle to the sources that this node has registered, returned by
 /// [`Node::sources`](crate::Node::sources).
@@ -30,7 +32,7 @@ pub struct SourceStatus {
     pub topic: String,
     /// Whether an operator has paused it.
     pub is_paused: bool,
-    /// Why the topic cannot be reached.
+    /// Why the topic cannot be reached, or the source as a whole does not read.
     pub error: Option<String>,
     /// The partitions that the source has found.
     pub partitions: Vec<PartitionStatus>,
@@ -44,7 +46,7 @@ pub struct PartitionStatus {
     pub partition: u32,
     /// Every record before this offset has taken effect, was skipped or is a dead letter.
     pub position: u64,
-    /// The number of offsets from there to the partition's end.
+    /// The number of offsets from there to the partition's end, also behind an open transaction.
     pub lag: u64,
     /// The number of dead letters.
     pub dead_letters: u64,
@@ -192,7 +194,7 @@ impl Sources {
             name: name.to_owned(),
             topic: node.source.topic.clone(),
             is_paused: view.is_paused,
-            error: view.error,
+            error: view.error.or(self.0.lineage.state().paused.then(|| WORK_PAUSED.to_owned())),
             partitions: view.partitions.into_iter().map(status).collect(),
         })
     }
@@ -228,10 +230,12 @@ impl Sources {
         let count = in_time(node.source.broker.partitions(&node.source.topic)).await?;
         let mut moved = Vec::new();
         for (partition, (old, _)) in node.order(None, partition).await?.partitions {
-            let Checkpoint { cursor, is_stopped, .. } = old.checkpoint;
-            let (bounds @ Bounds { first, end, topic_id }, mismatch) = match partition < count {
-                true => verify(&node.source, partition, cursor).await?,
-                false => (Bounds { first: 0, end: 0, topic_id: None }, Some(Mismatch::Replaced)),
+            let (source, cursor) = (&node.source, old.checkpoint.cursor);
+            let (Bounds { first, end, topic_id }, mismatch) = if partition < count {
+                let bounds = in_time(source.broker.bounds(&source.topic, partition)).await?;
+                (bounds, verify(source, partition, cursor, bounds).await?)
+            } else {
+                (Bounds { first: 0, end: 0, topic_id: None }, Some(Mismatch::Replaced))
             };
             let next = match to {
                 Seek::Earliest => first,
@@ -239,13 +243,7 @@ impl Sources {
                 Seek::Offset(offset) if (first..=end).contains(&offset) => offset,
                 Seek::Offset(_) => return Err(SourceError::OutOfBounds { partition, first, end }),
             };
-            let is_replaced = match mismatch {
-                // Retention may have removed the evidence since the reader stopped.
-                None if is_stopped => {
-                    compare(&node.source, partition, cursor, bounds).await? != Some(true)
-                }
-                _ => mismatch == Some(Mismatch::Replaced),
-            };
+            let is_replaced = mismatch == Some(Mismatch::Replaced);
             if next < cursor.next && !is_replaced && !replay {
                 return Err(SourceError::WouldReplay { partition, from: next });
             }

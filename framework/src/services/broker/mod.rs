@@ -7,6 +7,7 @@
 //!
 //! [`Node::sources`](crate::Node::sources) shows and steers the sources.
 
+mod attendance;
 mod client;
 mod dead_letters;
 mod handle;
@@ -50,7 +51,7 @@ pub(crate) struct BrokerService {
 
 impl Service for BrokerService {
     fn declare(&self, node: &mut Declarations) {
-        node.kind(SourceProgress);
+        node.kind(SourceProgress::default());
         node.shapes.extend(self.sources.iter().map(|source| {
             let subject = Subject::Source { name: source.name.clone() };
             declared(NO_KIND, subject, Shape::of::<()>(), Role::Payload)

@@ -17,36 +17,51 @@ pub(super) enum Mismatch {
     Replaced,
 }
 
-/// Returns a partition's bounds, and whether the cursor is unusable in it.
+/// Returns a partition's bounds, and the offset to which its lag is measured.
+pub(super) async fn measure(source: &Source, partition: u32) -> Result<(Bounds, u64), BrokerError> {
+    let Source { broker, topic, .. } = source;
+    let both = async {
+        let bounds = broker.bounds(topic, partition).await?;
+        Ok((bounds, broker.high_watermark(topic, partition).await?.unwrap_or(0).max(bounds.end)))
+    };
+    in_time(both).await
+}
+
+/// Returns why a cursor is unusable in a partition with these bounds, if it is.
 pub(super) async fn verify(
     source: &Source,
     partition: u32,
-    cursor: Cursor,
-) -> Result<(Bounds, Option<Mismatch>), BrokerError> {
-    let bounds = in_time(source.broker.bounds(&source.topic, partition)).await?;
-    let is_shorter = bounds.end < cursor.last.map_or(0, |it| it.0 + 1).max(cursor.next);
-    let has_other_id = cursor.topic_id.zip(bounds.topic_id).is_some_and(|(old, new)| old != new);
-    let mut is_replaced = is_shorter || has_other_id && cursor.last.is_some();
-    // The record is better evidence than the id, which a migration of the topic changes.
-    if !is_shorter && let Some(is_same) = compare(source, partition, cursor, bounds).await? {
-        is_replaced = !is_same;
+    Cursor { next, last, topic_id }: Cursor,
+    bounds: Bounds,
+) -> Result<Option<Mismatch>, BrokerError> {
+    if bounds.end < last.map_or(0, |it| it.0 + 1).max(next) {
+        return Ok(Some(Mismatch::Replaced));
     }
-    let removed = (bounds.first > cursor.next).then_some(Mismatch::Removed);
-    Ok((bounds, is_replaced.then_some(Mismatch::Replaced).or(removed)))
+    // The record is better evidence than the id, which a migration changes, and in JetStream even
+    // a restart. Another id does not matter if no record precedes the cursor.
+    let is_same = match last.filter(|it| it.0 >= bounds.first) {
+        Some(last) => compare(source, partition, last).await?,
+        None => None,
+    };
+    let has_other_id = topic_id.zip(bounds.topic_id).is_some_and(|(old, new)| old != new);
+    let is_replaced = is_same.map_or(has_other_id && bounds.first < next, |is_same| !is_same);
+    let removed = (bounds.first > next).then_some(Mismatch::Removed);
+    Ok(is_replaced.then_some(Mismatch::Replaced).or(removed))
 }
 
-/// Returns whether a partition has the cursor's last record, or `None` if it has none at that offset.
-pub(super) async fn compare(
-    source: &Source,
+/// Returns whether a partition has the record with this offset and hash, or `None` if the record may
+/// have been removed or damaged since it was read.
+async fn compare(
+    Source { broker, topic, .. }: &Source,
     partition: u32,
-    cursor: Cursor,
-    Bounds { first, end, .. }: Bounds,
+    (offset, hash): (u64, u64),
 ) -> Result<Option<bool>, BrokerError> {
-    let Some((offset, hash)) = cursor.last.filter(|it| (first..end).contains(&it.0)) else {
-        return Ok(None);
-    };
-    let found = find(&mut source.broker.read(&source.topic, partition, offset), offset).await?;
-    Ok(found.filter(|it| it.offset == offset).map(|it| it.hash() == hash))
+    match find(&mut broker.read(topic, partition, offset), offset).await {
+        Ok(Some(found)) if found.offset == offset => Ok(Some(found.hash() == hash)),
+        Ok(_) => Ok(broker.is_append_only(topic).then_some(false)),
+        Err(BrokerError::Damaged { .. }) => Ok(None),
+        Err(error) => Err(error),
+    }
 }
 
 /// Returns the first record at or after an offset, or `None` if the partition ends before that.

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use duractor_journal::{EntityId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::source::Source;
+use super::{attendance::Attendance, source::Source};
 use crate::{
     Command, Event,
     entity::{
@@ -149,6 +149,20 @@ pub(crate) struct View {
     pub(super) retries: Vec<(u64, u64, u64)>,
 }
 
+impl View {
+    /// Names the cause in the partitions whose readers are absent.
+    fn without_readers(mut self, absent: &[u32]) -> Self {
+        let cause = "no node reads this partition, so its lag is out of date; check that every \
+                     shard has a leader, and that every node registers the source";
+        for (_, (partition, _)) in self.partitions.iter_mut().filter(|it| absent.contains(it.0)) {
+            if self.error.is_none() && !partition.checkpoint.is_stopped {
+                partition.checkpoint.error = Some(cause.to_owned());
+            }
+        }
+        self
+    }
+}
+
 impl Progress {
     fn letters_of(&self, partition: u32) -> impl Iterator<Item = (u64, &Option<Letter>)> {
         self.letters.range((partition, 0)..=(partition, u64::MAX)).map(|(at, it)| (at.1, it))
@@ -282,7 +296,8 @@ impl Progress {
     }
 }
 
-pub(crate) struct SourceProgress;
+#[derive(Default)]
+pub(crate) struct SourceProgress(Attendance);
 
 impl EventSourced for SourceProgress {
     const KIND: &'static str = SOURCE_KIND;
@@ -304,13 +319,14 @@ impl Handle<Carry> for SourceProgress {
         &self,
         state: &Progress,
         Carry(order, only): Carry,
-        _: &Context,
+        context: &Context,
     ) -> Effect<Self, View> {
+        let absent = self.0.note(context.id(), only, state.partitions.keys().copied());
         match order.map(|order| (state.judge(&order), order)) {
             Some((changed @ 1.., order)) => {
                 Self::persist(Ordered(order)).reply(move |state| state.view(changed, only))
             }
-            _ => Effect::reply(state.view(0, only)),
+            _ => Effect::reply(state.view(0, only).without_readers(&absent)),
         }
     }
 }

@@ -41,7 +41,7 @@ pub fn publish<E: EventSourced>(
 ///
 /// | Attribute | Value |
 /// |---|---|
-/// | `id` | The entity's key, the sequence number and the time, which are the same in every attempt |
+/// | `id` | The entity's key, the sequence number and the time, after the projection's name unless that is the topic. It is the same in every attempt, and after a reset. |
 /// | `source` | `/duractor/KIND` |
 /// | `type` | `KIND.changed`, `KIND.deleted` or `KIND.erased` |
 /// | `subject` | The entity's key, as `TENANT/KEY` in a named tenant or if it has a slash. It is also the message's key. |
@@ -76,7 +76,12 @@ impl<V> Publisher<V> {
     }
 
     /// Returns the message for a change. `part` counts the events that one stored event has become.
-    fn message(&self, change: &Change<V>, part: usize) -> Result<Option<Message>, BoxError> {
+    fn message(
+        &self,
+        change: &Change<V>,
+        part: usize,
+        worker: &Worker,
+    ) -> Result<Option<Message>, BoxError> {
         let rendered = match change.event() {
             None if self.has_tombstones => Some(Message::tombstone()),
             _ => (self.render)(change)?,
@@ -92,6 +97,11 @@ impl<V> Publisher<V> {
         let trace =
             change.metadata.iter().filter(|it| matches!(it.0, "traceparent" | "tracestate"));
         message.headers.extend(trace.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        // A restore reuses sequence numbers, so the id has the time too.
+        let id = format!("{kind}/{subject}/{}.{part}/{}", seq.0, timestamp.0);
+        let (name, lineage) = (worker.name(), worker.lineage().number());
+        let (version, resets) = (worker.version(), worker.resets());
+        message.deduplication_id = Some(format!("{name}.{lineage}.{version}.{resets}/{id}"));
         if message.value.is_none() {
             return Ok(Some(message));
         }
@@ -101,10 +111,9 @@ impl<V> Publisher<V> {
             Action::Erased => "erased",
         };
         let time = UNIX_EPOCH + Duration::from_millis(timestamp.0.min(LAST_TIME));
-        // A restore reuses sequence numbers, so the id has the time too.
         let attributes = [
             ("specversion", "1.0".to_owned()),
-            ("id", format!("{kind}/{subject}/{}.{part}/{}", seq.0, timestamp.0)),
+            ("id", if name == self.topic { id } else { format!("{name}:{id}") }),
             ("source", format!("/duractor/{kind}")),
             ("type", format!("{kind}.{action}")),
             ("subject", subject),
@@ -141,12 +150,12 @@ impl<V: Event> Publisher<V> {
 }
 
 impl<V: Send + 'static> Sink<V> for Publisher<V> {
-    async fn apply(&self, batch: Batch<V>, _: &Worker) -> Result<(), SinkError> {
+    async fn apply(&self, batch: Batch<V>, worker: &Worker) -> Result<(), SinkError> {
         let mut messages = Vec::with_capacity(batch.changes.len());
         // Replays are published too, because after a restore they include events that never were.
         for stored in batch.changes.chunk_by(|a, b| (a.seq, &a.entity) == (b.seq, &b.entity)) {
             for (part, change) in stored.iter().enumerate() {
-                messages.extend(self.message(change, part).map_err(SinkError::Rejected)?);
+                messages.extend(self.message(change, part, worker).map_err(SinkError::Rejected)?);
             }
         }
         drop(batch);

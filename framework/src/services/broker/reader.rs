@@ -16,15 +16,18 @@ use tokio::{
 };
 
 use super::{
-    client::{BrokerError, Fetched, in_time},
+    client::{Bounds, BrokerError, Fetched, in_time},
     dead_letters,
     metrics::Counters,
-    position::{closed, verify},
-    progress::{Attached, Checkpoint, Order, Partition, View},
+    position::{Mismatch, closed, measure, verify},
+    progress::{Attached, Checkpoint, Cursor, Order, Partition, View},
     receiver::{Numbered, Sender, brief},
-    window::Window,
+    window::{Wait, Window},
 };
-use crate::support::task::{Backoff, until};
+use crate::{
+    entity::system_state::inbox::PartitionId,
+    support::task::{Backoff, until},
+};
 
 /// The interval of checkpoints, at which a reader also learns of an operator's orders.
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
@@ -34,6 +37,8 @@ const DRAIN_TIME: Duration = Duration::from_secs(2);
 pub(super) const RECONNECT: Backoff = Backoff::from_millis(100, 2_000);
 /// How long a mismatch must last, because a broker's new leader can briefly report old bounds.
 const MISMATCH_TIME: Duration = Duration::from_secs(3);
+/// How long a connection may send none of the records that wait, before it is replaced.
+const SILENT_TIME: Duration = Duration::from_secs(30);
 /// How long an entity fails before its error is shown.
 const STUCK_TIME: Duration = Duration::from_secs(2);
 /// The most records that are mapped at a time, and that are sent to one entity together.
@@ -44,7 +49,7 @@ pub(super) struct Reader<'a> {
     pub(super) node: &'a Attached,
     pub(super) partition: u32,
     pub(super) stored: Partition,
-    pub(super) from: EntityId,
+    pub(super) from: PartitionId,
     /// Limits the records in flight. A worker's partitions share it.
     pub(super) permits: &'a Semaphore,
     pub(super) counters: &'a Counters,
@@ -118,13 +123,10 @@ impl Reader<'_> {
         let (source, mut backoff, mut mismatched) = (&self.node.source, RECONNECT, None);
         loop {
             let (cursor, began) = (self.window.lock().read.cursor, Instant::now());
-            let error = match verify(source, self.partition, cursor).await {
+            let error = match self.verify(cursor).await {
                 Ok((bounds, None)) => {
                     mismatched = None;
-                    self.update(|read| {
-                        (read.end, read.cursor.topic_id, read.error) =
-                            (bounds.end, bounds.topic_id, None);
-                    });
+                    self.update(|read| read.cursor.topic_id = bounds.topic_id);
                     let Err(error) = tokio::select! {
                         biased;
                         changed = self.watch_bounds() => changed,
@@ -141,10 +143,8 @@ impl Reader<'_> {
                             error,
                             "a source has stopped"
                         );
-                        return self.update(|read| {
-                            (read.end, read.error, read.is_stopped) =
-                                (bounds.end, Some(error), true);
-                        });
+                        return self
+                            .update(|read| (read.error, read.is_stopped) = (Some(error), true));
                     }
                     None
                 }
@@ -172,20 +172,39 @@ impl Reader<'_> {
         change(&mut self.window.lock().read);
     }
 
-    /// Keeps the partition's end up to date. Fails with `None` if the cursor must be verified again.
+    /// Returns the partition's bounds, and updates the lag.
+    async fn measure(&self) -> Result<Bounds, BrokerError> {
+        let (bounds, end) = measure(&self.node.source, self.partition).await?;
+        let mut window = self.window.lock();
+        (window.read.end, window.readable_end) = (end, bounds.end);
+        Ok(bounds)
+    }
+
+    async fn verify(&self, cursor: Cursor) -> Result<(Bounds, Option<Mismatch>), BrokerError> {
+        let bounds = self.measure().await?;
+        Ok((bounds, verify(&self.node.source, self.partition, cursor, bounds).await?))
+    }
+
+    /// Keeps the lag up to date. Fails with `None` if the cursor must be verified again.
     async fn watch_bounds(&self) -> Result<Infallible, Option<BrokerError>> {
+        let mut heard = Instant::now();
         loop {
+            let next = self.window.lock().read.cursor.next;
             sleep(INTERVAL).await;
-            self.check_bounds().await?;
+            self.check(self.measure().await?, next)?;
+            let window = self.window.lock();
+            if window.read.cursor.next > next || window.wait() != Some(Wait::Broker) {
+                heard = Instant::now();
+            } else if heard.elapsed() >= SILENT_TIME {
+                return Err(None);
+            }
         }
     }
 
-    async fn check_bounds(&self) -> Result<u64, Option<BrokerError>> {
-        let (source, cursor) = (&self.node.source, self.window.lock().read.cursor);
-        let bounds = in_time(source.broker.bounds(&source.topic, self.partition)).await?;
-        self.update(|read| read.end = bounds.end);
-        let fits = bounds.end >= cursor.next && bounds.topic_id == cursor.topic_id;
-        fits.then_some(bounds.first).ok_or(None)
+    /// Returns the first offset, if the bounds fit a position that precedes their request.
+    fn check(&self, bounds: Bounds, next: u64) -> Result<u64, Option<BrokerError>> {
+        let topic_id = self.window.lock().read.cursor.topic_id;
+        (bounds.end >= next && bounds.topic_id == topic_id).then_some(bounds.first).ok_or(None)
     }
 
     /// Moves records into the window, and fails like [`watch_bounds`](Self::watch_bounds).
@@ -200,9 +219,11 @@ impl Reader<'_> {
         loop {
             until(&self.completed, || self.window.lock().has_room().then_some(())).await;
             // No limit applies to a record once it is sent.
-            while self.node.shared.memory.admit().is_err() {
+            while self.node.shared.memory.is_full() {
+                self.window.lock().lacks_memory = true;
                 sleep(INTERVAL).await;
             }
+            self.window.lock().lacks_memory = false;
             let (mut records, mut letters, mut gap, mut failure) =
                 (Vec::new(), Vec::new(), None, None);
             for fetched in chunks.next().await.ok_or_else(closed)? {
@@ -214,13 +235,17 @@ impl Reader<'_> {
                         break;
                     }
                 };
+                let hash = record.as_ref().map(|it| it.hash());
+                if cursor.last.zip(hash).is_some_and(|(last, it)| last.0 == offset && last.1 != it)
+                {
+                    return Err(None);
+                }
                 if offset < cursor.next {
                     continue;
                 }
                 gap = gap.or((offset > cursor.next).then_some(cursor.next));
                 cursor.next = offset + u64::from(record.is_some());
-                let Some(record) = record else { continue };
-                let hash = record.hash();
+                let Some((record, hash)) = record.zip(hash) else { continue };
                 cursor.last = cursor.last.max(Some((offset, hash)));
                 match source.route(&record) {
                     _ if self.rejected.contains(&offset) => {}
@@ -230,10 +255,11 @@ impl Reader<'_> {
                 }
             }
             // Transactions and compaction leave gaps too, but retention also moves the first offset.
-            if let Some(missing) = gap
-                && self.check_bounds().await? > missing
-            {
-                return Err(None);
+            if let Some(missing) = gap {
+                let bounds = in_time(source.broker.bounds(&source.topic, self.partition)).await?;
+                if self.check(bounds, missing)? > missing {
+                    return Err(None);
+                }
             }
             // Without a stored hash, a successor could not tell that the topic was replaced.
             if cursor.last.is_some() && self.window.lock().read.cursor.last.is_none() {
@@ -244,6 +270,8 @@ impl Reader<'_> {
             }
             self.reject(letters).await;
             let mut window = self.window.lock();
+            // An error lasts until reading works, although the bounds may be available.
+            window.read.error.take_if(|_| failure.is_none());
             window.read.cursor = cursor;
             records
                 .into_iter()

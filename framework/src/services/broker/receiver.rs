@@ -11,7 +11,6 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use duractor_journal::EntityId;
 use futures_util::{StreamExt, stream::FuturesOrdered};
 
 use super::{
@@ -27,7 +26,8 @@ use crate::{
         erased_effect::{ErasedEffect, Options},
         error::{AskError, is_unreadable},
         system_state::{
-            DedupResult, Origin, Reserved, SystemRequest, SystemState, inbox::SOURCE_KIND,
+            DedupResult, Origin, Reserved, SystemRequest, SystemState,
+            inbox::{PartitionId, SenderId},
         },
     },
     runtime::{
@@ -66,14 +66,9 @@ pub(super) struct Round {
 /// The sender of one partition's records to one entity.
 pub(super) struct Sender<'a> {
     shared: &'a Arc<NodeContext>,
-    from: &'a EntityId,
+    from: &'a PartitionId,
     rejections: u32,
     backoff: Backoff,
-}
-
-/// Returns the name under which entities remember a sender.
-pub(super) fn sender_id(sender: u64) -> Result<EntityId, AskError> {
-    Ok(EntityId::new(SOURCE_KIND, &format!("{sender:x}"))?)
 }
 
 /// Shortens a reason to the length that is stored.
@@ -83,7 +78,7 @@ pub(super) fn brief(mut reason: String) -> String {
 }
 
 impl<'a> Sender<'a> {
-    pub(super) fn new(shared: &'a Arc<NodeContext>, from: &'a EntityId) -> Self {
+    pub(super) fn new(shared: &'a Arc<NodeContext>, from: &'a PartitionId) -> Self {
         Self { shared, from, rejections: 0, backoff: BACKOFF }
     }
 
@@ -134,7 +129,7 @@ impl<'a> Sender<'a> {
         if self.rejections < ATTEMPTS {
             return Err(error);
         }
-        let (from, reason) = (self.from.clone(), describe(record, &error));
+        let (from, reason) = (SenderId::Partition(self.from.clone()), describe(record, &error));
         let abandon = Abandon { from, number: record.number, reason };
         ask(self.shared, &record.route.to, &abandon, (true, deadline(COMMAND_TIMEOUT))).await
     }
@@ -143,7 +138,7 @@ impl<'a> Sender<'a> {
 /// Sends a record, and returns the reason if it was abandoned instead of executed.
 async fn execute(
     shared: &Arc<NodeContext>,
-    from: &EntityId,
+    from: &PartitionId,
     Numbered { number, route, .. }: &Numbered,
     after: u64,
 ) -> Result<Option<String>, AskError> {
@@ -173,7 +168,7 @@ fn describe(record: &Numbered, error: &AskError) -> String {
 #[derive(Command)]
 #[command(name = "duractor.abandon-record", reply = Option<String>)]
 pub(super) struct Abandon {
-    from: EntityId,
+    from: SenderId,
     number: u64,
     reason: String,
 }
@@ -183,13 +178,14 @@ pub(super) async fn answer(inbound: Inbound<Abandon>) -> Result<Option<String>, 
         inbound;
     let unknown = || AskError::unknown_command(entity.kind(), Abandon::NAME);
     let kind = shared.registry(entity.kind()).ok_or_else(unknown)?;
+    let SenderId::Partition(from) = from else { return Err(unknown()) };
     let reply = encode_reply::<Abandon>(&Some(reason)).map_err(AskError::Codec)?;
     let command = Abandoning { from, number, reply, known: DedupResult::New };
     offer(&kind, &entity, command, options.deadline)?.await
 }
 
 struct Abandoning {
-    from: EntityId,
+    from: PartitionId,
     number: u64,
     reply: Bytes,
     known: DedupResult,
@@ -206,7 +202,7 @@ impl SystemCommand for Abandoning {
     }
 
     fn handle(&mut self, _: &dyn DynEntity, _: &dyn DynState, _: &Context) -> ErasedEffect {
-        let (from, reply) = (self.from.clone(), Some(self.reply.clone()));
+        let (from, reply) = (SenderId::Partition(self.from.clone()), Some(self.reply.clone()));
         let write = SystemRequest::Write(Reserved::Received { from, number: self.number, reply });
         let requests = Vec::from_iter((self.known == DedupResult::New).then_some(write));
         ErasedEffect { requests, ..ErasedEffect::default() }

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use super::client::{Broker, Record};
 use crate::{
-    codec::{JsonForm, command::Command, nesting::MAX_DEPTH},
+    codec::{JsonForm, command::Command, nesting::MAX_DEPTH, shape::parse::Unknown},
     entity::{
         command_set::check_known,
         effect::Handle,
@@ -70,7 +70,7 @@ pub struct Source {
 
 impl Source {
     /// Subscribes the entities of kind `E` to a topic. A record's key names the entity, and its
-    /// value is the command `C` as JSON.
+    /// value is the command `C` as [JSON](Route::json).
     pub fn json<E: Handle<C>, C: Command>(broker: impl Broker, topic: &str) -> Self {
         let map = |record: &Record| {
             let value = record.value.as_deref().ok_or("the record is a tombstone")?;
@@ -105,8 +105,7 @@ impl Source {
 
     /// Sets the name under which the positions are stored. Defaults to the topic.
     ///
-    /// A source with a new name starts from the beginning. If it replaces one that has read the same
-    /// records, it instead stops at that one's position until an operator resumes or moves it.
+    /// A source with a new name starts from the beginning, so keep the name if the topic is renamed.
     pub fn name(self, name: &str) -> Self {
         Self { name: name.to_owned(), ..self }
     }
@@ -186,14 +185,15 @@ impl Route {
         Ok(Self { to: EntityId::new(E::KIND, key)?, call, metadata: Metadata::new() })
     }
 
-    /// Like [`to`](Self::to), for a command in the JSON form that the gateway accepts.
+    /// Like [`to`](Self::to), for a command in the JSON form that the gateway accepts. Unknown
+    /// fields are ignored, so that a producer can add some.
     ///
     /// # Errors
     ///
     /// Also fails if `json` is not such a command.
     pub fn json<E: Handle<C>, C: Command>(key: &str, json: &[u8]) -> Result<Self, BoxError> {
         let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
-        Ok(Self::to::<E, C>(key, form_of::<C>()?.parse_command(json, MAX_DEPTH)?)?)
+        Ok(Self::to::<E, C>(key, form_of::<C>()?.parse_with(json, MAX_DEPTH, Unknown::Ignored)?)?)
     }
 
     /// Addresses the entity of a tenant.

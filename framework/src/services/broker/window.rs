@@ -3,9 +3,11 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::Arc,
+    time::Duration,
 };
 
 use duractor_journal::EntityId;
+use tokio::time::Instant;
 
 use super::{
     progress::{Checkpoint, Cursor},
@@ -15,6 +17,16 @@ use super::{
 /// The size at which a reader stops fetching. The last chunk may exceed it.
 const MAX_RECORDS: usize = 2_048;
 const MAX_BYTES: usize = 4 << 20;
+/// How long the position may stand still while records wait, before the checkpoint names the cause.
+const STALL_TIME: Duration = Duration::from_secs(5);
+
+/// What a reader waits for, apart from its entities.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Wait {
+    Broker,
+    Transaction,
+    Memory,
+}
 
 #[derive(Default)]
 pub(super) struct Window {
@@ -24,6 +36,11 @@ pub(super) struct Window {
     pending: BTreeMap<u64, Option<String>>,
     queues: BTreeMap<EntityId, VecDeque<Arc<Numbered>>>,
     bytes: usize,
+    /// The offset at which an open transaction ends what can be read, or else the partition's end.
+    pub(super) readable_end: u64,
+    pub(super) lacks_memory: bool,
+    /// The position behind which records wait, and since when.
+    waiting: Option<(u64, Instant)>,
 }
 
 impl Window {
@@ -64,14 +81,42 @@ impl Window {
         self.pending.entry(offset).and_modify(|it| *it = Some(reason));
     }
 
-    pub(super) fn checkpoint(&self) -> Checkpoint {
-        let next = self.pending.keys().next().copied().unwrap_or(self.read.cursor.next);
+    /// Returns what the reader waits for, if records wait and none is with an entity.
+    pub(super) fn wait(&self) -> Option<Wait> {
+        let next =
+            Some(self.read.cursor.next).filter(|it| self.is_empty() && *it < self.read.end)?;
+        Some(match next < self.readable_end {
+            _ if self.lacks_memory => Wait::Memory,
+            true => Wait::Broker,
+            false => Wait::Transaction,
+        })
+    }
+
+    pub(super) fn checkpoint(&mut self) -> Checkpoint {
+        let Checkpoint { cursor, end, ref error, is_stopped, .. } = self.read;
+        let first = self.pending.keys().next().copied();
+        let next = first.filter(|_| !planted!(CheckpointPassesRecords)).unwrap_or(cursor.next);
+        let end = end.max(if is_stopped { 0 } else { cursor.next });
+        let since = self.waiting.filter(|it| it.0 == next).map_or_else(Instant::now, |it| it.1);
+        self.waiting = (next < end).then_some((next, since));
+        let is_stalled = since.elapsed() >= STALL_TIME;
+        let cause = self.wait().filter(|_| is_stalled).map(|wait| match wait {
+            Wait::Broker => format!("the broker does not send the records from offset {next} on"),
+            Wait::Transaction => format!(
+                "a producer's open transaction holds back the records from offset {next} on; if it \
+                 hangs, abort it with kafka-transactions"
+            ),
+            Wait::Memory => "the node that reads the partition is short of memory".to_owned(),
+        });
+        let failed = self.pending.iter().find_map(|(offset, it)| Some((*offset, it.clone()?)));
+        let silent =
+            || Some((first.filter(|_| is_stalled)?, "its entity does not reply".to_owned()));
         Checkpoint {
-            cursor: Cursor { next, ..self.read.cursor },
-            end: self.read.end.max(if self.read.is_stopped { 0 } else { self.read.cursor.next }),
-            error: self.read.error.clone(),
-            stuck: self.pending.iter().find_map(|(offset, it)| Some((*offset, it.clone()?))),
-            is_stopped: self.read.is_stopped,
+            cursor: Cursor { next, ..cursor },
+            end,
+            error: error.clone().or(cause),
+            stuck: failed.or_else(silent),
+            is_stopped,
         }
     }
 }

@@ -1,6 +1,6 @@
 //! A source's workers, which divide its partitions by number, and run a reader for each.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, future::join_all};
 use parking_lot::Mutex;
@@ -12,13 +12,14 @@ use tokio::{
 use super::{
     client::in_time,
     metrics::{LocalSources, Readings},
+    position::measure,
     progress::{Attached, Checkpoint, Cursor, Order, Partition, View},
     reader::{INTERVAL, RECONNECT, Reader},
-    receiver::{brief, sender_id},
+    receiver::brief,
     source::Source,
 };
 use crate::{
-    entity::erased_effect::BoxError,
+    entity::{erased_effect::BoxError, system_state::inbox::PartitionId},
     runtime::error::NodeError,
     services::singleton::{Singleton, SingletonSpec, erased},
     support::task::{AbortOnDrop, spawn},
@@ -26,6 +27,8 @@ use crate::{
 
 /// The most records that one worker has in flight.
 const IN_FLIGHT: usize = 512;
+/// How often a worker looks for new partitions.
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns the singletons that run a source.
 pub(crate) fn workers(source: &Arc<Source>) -> Vec<Result<SingletonSpec, NodeError>> {
@@ -34,19 +37,19 @@ pub(crate) fn workers(source: &Arc<Source>) -> Vec<Result<SingletonSpec, NodeErr
 }
 
 async fn work(source: Arc<Source>, worker: Singleton) -> Result<(), BoxError> {
-    worker.work_resumed().await;
     let node = Attached { shared: worker.node()?, source };
     let (source, index) = (&node.source, worker.index() as u32);
     let shown = node.shared.state::<LocalSources>().show(&source.name);
     let permits = Arc::new(Semaphore::new(IN_FLIGHT));
-    let (mut readers, mut known, mut backoff) = (Vec::new(), 0, RECONNECT);
+    let (mut readers, mut known, mut begun, mut backoff) = (Vec::new(), 0, 0, RECONNECT);
     while !worker.is_ending() {
         let discovered = tokio::select! {
             biased;
             () = worker.ending() => break,
-            discovered = discover(&node, index, known) => discovered,
+            discovered = discover(&node, index, &mut begun) => discovered,
         };
-        let error = discovered.as_ref().err().map(|it| brief(it.to_string()));
+        let (count, error) = (discovered.0, discovered.1.err().map(|it| brief(it.to_string())));
+        let has_failed = error.is_some();
         // One worker suffices to report what they all see.
         if index == 0 {
             if let Some(error) = error.as_ref().filter(|_| backoff.delay == RECONNECT.delay) {
@@ -59,20 +62,18 @@ async fn work(source: Arc<Source>, worker: Singleton) -> Result<(), BoxError> {
             shown.update(|it| it.is_failing = error.is_some() && backoff.delay == backoff.max);
             let _ = node.order(Some(Order::Fail(error)), Some(u32::MAX)).await;
         }
-        let delay = match discovered {
-            // A topic loses partitions only if it is recreated.
-            Ok(count) if count < known => return Ok(()),
-            Ok(count) => {
-                for partition in (known..count).filter(|it| it % source.readers == index) {
-                    let read = read(node.clone(), worker.clone(), partition, permits.clone());
-                    let task = spawn(read.boxed());
-                    readers.push((AbortOnDrop::new(&task), task));
-                }
-                (known, backoff) = (count, RECONNECT);
-                5 * INTERVAL
-            }
-            Err(_) => backoff.advance(),
-        };
+        // A topic loses partitions only if it is recreated.
+        if count.is_some_and(|it| it < known) {
+            return Ok(());
+        }
+        for partition in (known..count.unwrap_or(0)).filter(|it| it % source.readers == index) {
+            let task =
+                spawn(read(node.clone(), worker.clone(), partition, permits.clone()).boxed());
+            readers.push((AbortOnDrop::new(&task), task));
+        }
+        known = count.unwrap_or(known);
+        let delay = if has_failed { backoff.advance() } else { DISCOVERY_INTERVAL };
+        backoff = if has_failed { backoff } else { RECONNECT };
         let _ = tokio::time::timeout(delay, worker.ending()).await;
         if !worker.is_ending() && readers.iter().any(|it| it.0.is_finished()) {
             return Err("the reader of a partition has failed".into());
@@ -82,32 +83,43 @@ async fn work(source: Arc<Source>, worker: Singleton) -> Result<(), BoxError> {
     Ok(())
 }
 
-/// Returns the number of partitions, after storing where the new ones of this worker begin.
-async fn discover(node: &Attached, index: u32, known: u32) -> Result<u32, BoxError> {
-    let source = &node.source;
-    let count = in_time(source.broker.partitions(&source.topic)).await?;
-    if count <= known {
-        return Ok(count);
-    }
-    let mut view = node.order(None, None).await?;
+/// Returns the number of partitions if the broker gives it, and whether all have a position. The
+/// first worker stores those, and `begun` is the number that it has finished.
+async fn discover(
+    node: &Attached,
+    index: u32,
+    begun: &mut u32,
+) -> (Option<u32>, Result<(), BoxError>) {
+    let count = match in_time(node.source.broker.partitions(&node.source.topic)).await {
+        Ok(count) => count,
+        Err(error) => return (None, Err(error.into())),
+    };
+    let is_due = index == 0 && count > *begun;
+    (Some(count), if is_due { begin(node, count).await.map(|()| *begun = count) } else { Ok(()) })
+}
+
+/// Stores where the new partitions begin. One that is unavailable does not hold up the others.
+async fn begin(node: &Attached, count: u32) -> Result<(), BoxError> {
+    let (source, mut view) = (&node.source, node.order(None, None).await?);
     loop {
         // Only the partitions that the topic has at first skip their records, and begin together.
         let is_skipping = source.starts_at_end && view.partitions.is_empty();
-        let mut partitions = Vec::new();
-        for at in (0..count).filter(|it| is_skipping || it % source.readers == index) {
-            if !view.partitions.contains_key(&at) {
-                let bounds = in_time(source.broker.bounds(&source.topic, at)).await?;
-                let next = if is_skipping { bounds.end } else { bounds.first };
-                let cursor = Cursor { next, last: None, topic_id: bounds.topic_id };
-                let checkpoint = Checkpoint { cursor, end: bounds.end, ..Checkpoint::default() };
-                let [sender, retry_sender] = [(); 2].map(|()| node.shared.env.entropy.next_u64());
-                partitions.push((at, Partition { sender, retry_sender, revision: 0, checkpoint }));
-            }
+        let new = (0..count).filter(|at| !view.partitions.contains_key(at));
+        let bounds = async |at| (at, in_time(source.broker.bounds(&source.topic, at)).await);
+        let (mut partitions, mut failure) = (Vec::new(), Ok(()));
+        for (at, bounds) in join_all(new.map(bounds)).await {
+            let Ok(bounds) = bounds.map_err(|error| failure = Err(error)) else { continue };
+            let next = if is_skipping { bounds.end } else { bounds.first };
+            let cursor = Cursor { next, last: None, topic_id: bounds.topic_id };
+            let checkpoint = Checkpoint { cursor, end: bounds.end, ..Checkpoint::default() };
+            let [sender, retry_sender] = [(); 2].map(|()| node.shared.env.entropy.next_u64());
+            partitions.push((at, Partition { sender, retry_sender, revision: 0, checkpoint }));
         }
-        if partitions.is_empty() {
-            return Ok(count);
+        if partitions.is_empty() || is_skipping && failure.is_err() {
+            return Ok(failure?);
         }
         view = node.order(Some(Order::Begin { partitions, is_skipping }), None).await?;
+        failure?;
     }
 }
 
@@ -119,7 +131,9 @@ async fn read(node: Attached, worker: Singleton, partition: u32, permits: Arc<Se
         let Some((Partition { checkpoint, .. }, letters)) = view.partitions.get(&partition) else {
             return;
         };
-        source.broker.report(&source.name, &source.topic, partition, checkpoint.cursor.next);
+        if !worker.is_work_held() {
+            source.broker.report(&source.name, &source.topic, partition, checkpoint.cursor.next);
+        }
         let lag = checkpoint.end.saturating_sub(checkpoint.cursor.next);
         let (is_failing, is_paused) =
             (checkpoint.error.is_some() || checkpoint.stuck.is_some(), view.is_paused);
@@ -131,17 +145,16 @@ async fn read(node: Attached, worker: Singleton, partition: u32, permits: Arc<Se
         let stored = view.and_then(|mut view| Some((view.partitions.remove(&partition)?.0, view)));
         let idle = async {
             sleep(INTERVAL).await;
-            in_time(source.broker.bounds(&source.topic, partition)).await.ok()
+            measure(source, partition).await.ok()
         };
         if let Some((stored, view)) = &stored
-            && !(view.is_paused || stored.checkpoint.is_stopped)
-            && let Ok(from) = sender_id(stored.sender)
+            && !(view.is_paused || stored.checkpoint.is_stopped || worker.is_work_held())
         {
             let reader = Reader {
                 node: &node,
                 partition,
                 stored: stored.clone(),
-                from,
+                from: PartitionId::new(stored.sender),
                 permits: &permits,
                 counters: &counters,
                 rejected: view.rejected.iter().copied().collect(),
@@ -157,11 +170,12 @@ async fn read(node: Attached, worker: Singleton, partition: u32, permits: Arc<Se
             bounds = idle => bounds,
         };
         // The lag grows meanwhile.
-        order =
-            stored.zip(bounds).map(|((Partition { revision, mut checkpoint, .. }, _), bounds)| {
-                (checkpoint.end, checkpoint.stuck) = (bounds.end, None);
+        order = stored.zip(bounds).map(
+            |((Partition { revision, mut checkpoint, .. }, _), (_, end))| {
+                (checkpoint.end, checkpoint.stuck) = (end, None);
                 checkpoint.error.take_if(|_| !checkpoint.is_stopped);
                 Order::Reach { partition, revision, checkpoint }
-            });
+            },
+        );
     }
 }

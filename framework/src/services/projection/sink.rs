@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering::SeqCst},
+        atomic::{AtomicBool, AtomicU32, Ordering::SeqCst},
     },
 };
 
@@ -200,6 +200,7 @@ pub struct Worker {
     pub(super) site: Arc<Site>,
     pub(super) caught_up_at: Arc<Mutex<Option<Position>>>,
     pub(super) is_incomplete: Arc<AtomicBool>,
+    pub(super) resets: Arc<AtomicU32>,
 }
 
 /// What the workers of a node share.
@@ -222,6 +223,11 @@ impl Worker {
     #[must_use]
     pub fn version(&self) -> u32 {
         self.version
+    }
+
+    /// Returns how often an operator has reset this version.
+    pub(crate) fn resets(&self) -> u32 {
+        self.resets.load(SeqCst)
     }
 
     /// Returns the shard whose events the worker projects.

@@ -93,7 +93,15 @@ pub(super) async fn run(team: Arc<Team>, singleton: Singleton) -> Result<(), Box
     let version = reader.version;
     let site = team.site.clone();
     let (caught_up_at, is_incomplete) = Default::default();
-    let worker = Worker { singleton, name, version, site, caught_up_at, is_incomplete };
+    let worker = Worker {
+        singleton,
+        name,
+        version,
+        site,
+        caught_up_at,
+        is_incomplete,
+        resets: Arc::default(),
+    };
     let ran =
         AssertUnwindSafe(Run { shared: &shared, team: &team, worker }.sessions()).catch_unwind();
     let ran = ran.await.unwrap_or_else(|panic| Err(panic_text(panic.as_ref()).into()));

@@ -18,7 +18,7 @@ use crate::{
         error::AskError,
         full_outbox::outbox_in,
         metadata::Metadata,
-        system_state::{Origin, inbox::SOURCE_KIND},
+        system_state::{Origin, inbox::SenderId},
     },
     net::framing::{Rejection, open, pack, short, unpack},
 };
@@ -280,9 +280,11 @@ impl Sender {
     pub(super) fn origin(self) -> Result<Origin, String> {
         let Self { kind, key, number, since, wants_reply } = self;
         let from = EntityId::from_stored(&kind, &key).map_err(|error| error.to_string())?;
-        Ok(match kind == SOURCE_KIND {
-            true => Origin::Record { from, number, after: since },
-            false => Origin::Delivery { from, number, since: Timestamp(since), wants_reply },
+        Ok(match from.into() {
+            SenderId::Partition(from) => Origin::Record { from, number, after: since },
+            SenderId::Entity(from) => {
+                Origin::Delivery { from, number, since: Timestamp(since), wants_reply }
+            }
         })
     }
 
@@ -292,7 +294,7 @@ impl Sender {
             Origin::Delivery { from, number, since, wants_reply } => {
                 (from, *number, since.0, *wants_reply)
             }
-            Origin::Record { from, number, after } => (from, *number, *after, false),
+            Origin::Record { from, number, after } => (from.as_stored(), *number, *after, false),
             _ => return None,
         };
         let (kind, key) = (from.kind().to_owned(), from.key().to_owned());

@@ -1,0 +1,109 @@
+//! Checking that a stream can be read without losses, and finding its bounds.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, SystemTime},
+};
+
+use async_nats::jetstream::{
+    ErrorCode,
+    context::GetStreamErrorKind,
+    stream::{Info, RetentionPolicy, Stream},
+};
+use duractor::broker::{Bounds, BrokerError};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::connection::{Connection, unavailable};
+
+/// What this process has learned about the streams that it reads.
+#[derive(Default)]
+pub(super) struct Streams(Mutex<BTreeMap<String, Known>>);
+
+#[derive(Default)]
+struct Known {
+    /// When the stream was last seen empty, and its end then.
+    empty: Option<(SystemTime, u64)>,
+    /// The stream is read without a consumer until this time.
+    direct_until: Option<Instant>,
+}
+
+pub(super) async fn get(connection: &Connection, name: &str) -> Result<Stream, BrokerError> {
+    let stream = connection.call(("STREAM.INFO", name), connection.jetstream.get_stream(name));
+    stream.await?.map_err(|error| match error.kind() {
+        GetStreamErrorKind::JetStream(it) if it.error_code() == ErrorCode::STREAM_NOT_FOUND => {
+            BrokerError::NotFound(name.to_owned())
+        }
+        GetStreamErrorKind::Request => unavailable(format!(
+            "JetStream does not answer; check that it is enabled, and nats.domain: {error}"
+        )),
+        _ => unavailable(error),
+    })
+}
+
+impl Streams {
+    fn with<T>(&self, name: &str, run: impl FnOnce(&mut Known) -> T) -> T {
+        run(self.0.lock().entry(name.to_owned()).or_default())
+    }
+
+    /// Makes readers do without a consumer for some time.
+    pub(super) fn avoid_consumers(&self, name: &str, time: Duration) {
+        self.with(name, |it| it.direct_until = Some(Instant::now() + time));
+    }
+
+    pub(super) fn avoids_consumers(&self, name: &str) -> bool {
+        self.with(name, |it| it.direct_until.is_some_and(|until| Instant::now() < until))
+    }
+
+    /// Returns a stream that keeps its messages after they are read, with its bounds.
+    pub(super) async fn readable(
+        &self,
+        connection: &Connection,
+        name: &str,
+    ) -> Result<(Stream, Bounds), BrokerError> {
+        let stream = get(connection, name).await?;
+        let info = stream.cached_info();
+        if info.config.retention != RetentionPolicy::Limits {
+            return Err(BrokerError::Rejected(format!(
+                "the stream {name:?} needs limits retention"
+            )));
+        }
+        if info.config.max_messages_per_subject > 0 && !info.config.discard_new_per_subject {
+            return Err(BrokerError::Rejected(format!(
+                "the stream {name:?} has a limit per subject, which would remove unread records; \
+                 limit it by age or size instead"
+            )));
+        }
+        // The replicas of a stream without a leader may answer with old bounds.
+        if info.cluster.as_ref().is_some_and(|it| it.leader.is_none()) {
+            return Err(unavailable(format!("the stream {name:?} has no leader")));
+        }
+        let first = match info.config.mirror {
+            Some(_) => self.first_of_mirror(info, connection.jetstream.client().max_payload()),
+            None => info.state.first_sequence,
+        };
+        let (first, end) = (first.max(1), info.state.last_sequence + 1);
+        let topic_id = Some(info.created.unix_timestamp_nanos() as u64);
+        Ok((stream, Bounds { first, end, topic_id }))
+    }
+
+    /// Returns the lowest offset that a mirror's limits cannot have removed.
+    ///
+    /// A mirror skips the offsets of the messages that it does not copy. If it is empty, that
+    /// raises its first offset as retention does.
+    #[allow(clippy::disallowed_methods, reason = "a real broker is never simulated")]
+    fn first_of_mirror(&self, Info { config, state, created, .. }: &Info, largest: usize) -> u64 {
+        let (now, created) = (SystemTime::now(), SystemTime::from(*created));
+        let end = state.last_sequence + 1;
+        let (since, first) = self.with(&config.name, |known| {
+            let old = known.empty.filter(|it| it.0 >= created && it.1 <= end);
+            known.empty = (state.messages == 0).then_some((now, end)).or(old);
+            known.empty.unwrap_or((created, 1))
+        });
+        let is_below = |used: u64, limit: i64| limit <= 0 || used < limit as u64;
+        let has_kept_all = is_below(state.messages, config.max_messages)
+            && is_below(state.bytes + 2 * largest as u64, config.max_bytes)
+            && (config.max_age.is_zero() || now < since + config.max_age);
+        if has_kept_all { first.min(state.first_sequence) } else { state.first_sequence }
+    }
+}
