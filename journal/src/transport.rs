@@ -202,6 +202,13 @@ pub enum Event {
 pub trait Receiver: Send + Sync + 'static {
     /// Handles an event.
     fn event(&self, event: Event);
+
+    /// Like [`event`](Self::event). A receiver that only queues the event keeps `pending` until it
+    /// has handled it, so that the transport can hold back the sender meanwhile.
+    fn event_with(&self, event: Event, pending: Box<dyn Send>) {
+        self.event(event);
+        drop(pending);
+    }
 }
 
 /// A transport for sending frames to other nodes. See the module documentation for its guarantees.

@@ -1,6 +1,6 @@
 //! `GET /events`, which streams the events of all orders as server-sent events.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{convert::Infallible, time::Duration};
 
 use axum::{
     Router,
@@ -16,13 +16,14 @@ use duractor::{
     Node,
     query::{Change, EventCursor, EventQuery, Events, QueryError},
 };
+use duractor_gateway::StreamSlots;
 use futures_util::{
     FutureExt, StreamExt,
     future::{BoxFuture, Shared},
     stream,
 };
 use serde::{Deserialize, Serialize};
-use tokio::{sync::Semaphore, time::timeout};
+use tokio::time::timeout;
 
 use crate::{
     domain::{OrderEvent, Orders},
@@ -30,7 +31,7 @@ use crate::{
     http::{COMMAND_TIMEOUT, tenant_of},
 };
 
-/// The most feeds of one node. It leaves most connections to the other routes.
+/// The most feeds of one tenant on one node. It leaves most connections to the other routes.
 pub const MAX_FEEDS: usize = 256;
 /// How long a feed may be silent before it sends a comment, so that proxies keep it open.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
@@ -38,13 +39,13 @@ const KEEP_ALIVE: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 struct Feeds {
     node: Node,
-    permits: Arc<Semaphore>,
+    permits: StreamSlots,
     stop: Shared<BoxFuture<'static, ()>>,
 }
 
 /// Returns the route. All feeds end when `stop` completes, so that they do not delay a shutdown.
 pub fn routes(node: Node, stop: impl Future<Output = ()> + Send + 'static) -> Router {
-    let permits = Arc::new(Semaphore::new(MAX_FEEDS));
+    let permits = StreamSlots::new(MAX_FEEDS);
     let stop = stop.boxed().shared();
     Router::new().route("/events", get(feed)).with_state(Feeds { node, permits, stop })
 }
@@ -82,14 +83,15 @@ async fn feed(
     let resumed = headers.get("last-event-id").map_or("", |id| id.to_str().unwrap_or("?"));
     let after = [resumed, &after].into_iter().find(|it| !it.is_empty()).unwrap_or("now");
     let after: EventCursor = after.parse()?;
-    let node = node.tenant(tenant_of(&headers)?);
+    let tenant = tenant_of(&headers)?;
+    let node = node.tenant(tenant.clone());
     let mut query = EventQuery::of::<Orders>();
     if !order.is_empty() {
         query = query.key(node.entity::<Orders>(&order)?.id().local_key());
     }
     let unavailable = |code, text: &str| ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code, text);
-    let permit = permits.try_acquire_owned();
-    let permit = permit.map_err(|_| unavailable("busy", "this node serves too many feeds"))?;
+    let permit = permits.take(&tenant);
+    let permit = permit.ok_or_else(|| unavailable("busy", "the tenant has too many feeds"))?;
     let started = timeout(COMMAND_TIMEOUT, node.events_of(query).live().after(after).started());
     let events =
         started.await.map_err(|_| unavailable("unavailable", "a shard has no leader"))??;

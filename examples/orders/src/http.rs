@@ -77,7 +77,7 @@ pub fn router(node: Node, more: Router) -> Router {
             ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "method-not-allowed", text)
         })
         .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
-        .layer(map_request(with_body_timeout))
+        .layer(map_request(limit_body))
 }
 
 /// Returns the route `POST /orders/{id}/charge`. The charge continues after the response.
@@ -88,8 +88,17 @@ pub(crate) fn card_routes(node: Node) -> Router {
     Router::new().route("/orders/{id}/charge", post(charge)).with_state(node)
 }
 
-async fn with_body_timeout(request: Request) -> Request {
-    request.map(|body| within(BODY_TIMEOUT, body))
+/// Refuses a body that is announced as too large without waiting for it, and gives any other a time
+/// limit. The gateway has its own limits and errors.
+async fn limit_body(request: Request) -> Result<Request, ApiError> {
+    if request.uri().path().starts_with("/api/") {
+        return Ok(request);
+    }
+    if axum::body::HttpBody::size_hint(request.body()).lower() > MAX_BODY_BYTES as u64 {
+        let text = format!("the body exceeds {MAX_BODY_BYTES} bytes");
+        return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", text));
+    }
+    Ok(request.map(|body| within(BODY_TIMEOUT, body)))
 }
 
 /// JSON representation of an order.

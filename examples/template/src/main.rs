@@ -11,7 +11,7 @@ use axum::{
     routing::post,
 };
 use duractor::{AskError, Node, RequestId, config::Loader};
-use duractor_admin::WithAdmin;
+use duractor_admin::{WithAdmin, http::Bounds};
 use tokio::net::TcpListener;
 
 use crate::counter::{Counter, CounterCommands};
@@ -34,9 +34,9 @@ async fn serve() -> Result<(), Box<dyn Error>> {
     let stop = duractor_admin::shutdown_signal()?;
     let routes = Router::new().route("/counters/{key}", post(increment)).with_state(node.clone());
     println!("listening on http://{}", listener.local_addr()?);
-    let served = axum::serve(listener, routes).with_graceful_shutdown(stop).await;
-    node.try_shutdown().await?;
-    Ok(served?)
+    // Unlike `axum::serve`, this limits the connections, and closes idle and stalled ones.
+    duractor_admin::http::serve(listener, routes, Bounds::default(), stop).await;
+    Ok(node.try_shutdown().await?)
 }
 
 /// Adds 1 to a counter. A retry with the same `idempotency-key` header counts only once.

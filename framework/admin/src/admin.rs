@@ -29,7 +29,7 @@ use crate::{
     context::{Context, Policy, Shared},
     dashboard,
     error::{AdminError, ApiError},
-    http::{Bounds, is_loopback, server::serve_with, strangers::Strangers, tls::ServerTls},
+    http::{Bounds, connections::Evict, is_loopback, server::serve_with, tls::ServerTls},
     machine::{self, Sample},
     prometheus,
     registry::{Install, Registry, admit, observed},
@@ -214,8 +214,7 @@ impl Admin {
         let routes =
             routes.fallback(reject(ErrorCode::NotFound, "no such route; see /openapi.json"));
         let stop = dropped.clone().map(drop).boxed();
-        let strangers = Some(Strangers::new(BOUNDS.count));
-        spawn(Box::pin(serve_with(listener, tls.clone(), strangers, routes, BOUNDS, stop)));
+        spawn(Box::pin(serve_with(listener, tls.clone(), Evict::Strangers, routes, BOUNDS, stop)));
         tracing::info!(address = %bound, tls = tls.is_some(), "the admin API is listening");
         Ok(Some(bound))
     }

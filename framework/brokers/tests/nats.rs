@@ -4,9 +4,11 @@ use std::{process::Stdio, time::Duration};
 
 use duractor::{
     BoxError,
-    broker::{Broker, Source, publish},
+    broker::{Broker, Message, Publisher, Source, publish},
     config::Loader,
     prelude::*,
+    projection::ProjectionSpec,
+    query::EventQuery,
 };
 use duractor_brokers::{
     Nats,
@@ -58,7 +60,7 @@ async fn round_trip() -> Result<(), BoxError> {
             .create_stream(jetstream::stream::Config { name, subjects, ..Default::default() })
             .await?;
     }
-    let mut events = client.subscribe("out.>").await?;
+    let mut events = client.subscribe("out.a%2Eb").await?;
     let nats = Nats::new(&Loader::new().set("nats.url", address).load()?.nats)?;
 
     // The second node continues where the first has stopped.
@@ -68,7 +70,15 @@ async fn round_trip() -> Result<(), BoxError> {
         }
         let node = Node::builder(dir.path().join("node")).register(Counter);
         let node = node.source(Source::json::<Counter, Add>(nats.clone(), "in"));
+        // It has the same attribute `id` for every event.
+        let render = |_: &_| Ok(Some(Message::json(&0)?.key("audit").attribute("id", "same")));
+        let audit = Publisher::<Added>::new(nats.clone(), "out", render);
+        let node = node.project(ProjectionSpec::new("audit", EventQuery::of::<Counter>(), audit));
         let node = node.project(publish::<Counter>(nats.clone(), "out")).start().await?;
+        let mut out = streams.get_stream("out").await?;
+        while out.info().await?.state.messages < total {
+            tokio::task::yield_now().await;
+        }
         let event = events.next().await.ok_or("the subscription has ended")?;
         let expected = format!(r#"{{"total":{total}}}"#);
         assert_eq!((event.subject.as_str(), &*event.payload), ("out.a%2Eb", expected.as_bytes()));

@@ -16,7 +16,6 @@ use duractor::{
 use futures_util::future::{BoxFuture, Shared};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::{
     access::Operation,
@@ -25,6 +24,7 @@ use crate::{
     integers,
     limits::Limits,
     problem::{Code, Problem},
+    slots::{StreamSlot, StreamSlots},
 };
 
 pub(crate) type Handler =
@@ -47,7 +47,7 @@ pub(crate) struct Endpoint {
 pub(crate) struct Context {
     pub(crate) backend: Backend,
     pub(crate) limits: Limits,
-    pub(crate) watches: Arc<Semaphore>,
+    pub(crate) watches: StreamSlots,
     pub(crate) shutdown: Shared<BoxFuture<'static, ()>>,
     /// The application's way to identify a caller, if it has one.
     pub(crate) identify: Option<Box<Identify>>,
@@ -124,9 +124,9 @@ impl Call {
     }
 
     /// Takes one of the places for a stream or a wait.
-    pub(crate) fn watch_permit(&self) -> Result<OwnedSemaphorePermit, Problem> {
-        let busy = |_| Problem::new(Code::Busy, "too many streams are open").retryable();
-        self.context.watches.clone().try_acquire_owned().map_err(busy)
+    pub(crate) fn watch_permit(&self) -> Result<StreamSlot, Problem> {
+        let busy = || Problem::new(Code::Busy, "too many streams are open").retryable();
+        self.context.watches.take(&self.tenant).ok_or_else(busy)
     }
 
     /// Returns a future that completes when a stream or a wait must end.

@@ -12,7 +12,6 @@ use duractor::{
 };
 use futures_util::{FutureExt, future::BoxFuture};
 use serde_json::{Value, json};
-use tokio::sync::Semaphore;
 
 use crate::{
     access::{Access, Denied, Operation},
@@ -24,6 +23,7 @@ use crate::{
     openapi,
     problem::Problem,
     server::{Hook, Server},
+    slots::StreamSlots,
     stream, workflow,
 };
 
@@ -230,7 +230,7 @@ impl Gateway {
         for endpoint in self.endpoints {
             endpoints.entry(endpoint.kind).or_default().push(endpoint);
         }
-        let watches = Arc::new(Semaphore::new(limits.watches.min(Semaphore::MAX_PERMITS)));
+        let watches = StreamSlots::new(limits.watches);
         let shutdown = self.shutdown.shared();
         let context =
             Arc::new(Context { backend, limits, watches, shutdown, identify, has_safe_integers });

@@ -25,6 +25,7 @@ mod limits;
 mod openapi;
 mod problem;
 mod server;
+mod slots;
 mod stream;
 mod workflow;
 
@@ -33,4 +34,5 @@ pub use self::{
     backend::Backend,
     gateway::{ExposeError, Gateway},
     limits::Limits,
+    slots::{StreamSlot, StreamSlots},
 };

@@ -42,7 +42,8 @@ impl Limits {
         Self { timeout, ..self }
     }
 
-    /// Sets how many streams and waits for a workflow may be open at once. Defaults to 256.
+    /// Sets how many streams and waits for a workflow one tenant may have open at once. Defaults
+    /// to 256. All tenants [share](crate::StreamSlots) three times as many.
     pub fn watches(self, watches: usize) -> Self {
         Self { watches, ..self }
     }

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use axum::{
     Json, Router,
-    body::{Body, Bytes},
+    body::{Body, Bytes, HttpBody},
     extract::{NestedPath, Path, Request, State, rejection::PathRejection},
     http::{HeaderMap, Method, header, request::Parts},
     response::{IntoResponse, Response},
@@ -173,6 +173,10 @@ fn not_json() -> Problem {
 
 /// Reads a body of at most `limit` bytes. An empty one stands for an object without fields.
 async fn read(body: Body, limit: usize, is_json: bool) -> Result<Bytes, Problem> {
+    let too_large = || Problem::new(Code::TooLarge, format!("the body exceeds {limit} bytes"));
+    if body.size_hint().lower() > limit as u64 {
+        return Err(too_large());
+    }
     let mut parts = body.into_data_stream();
     let mut bytes = Vec::new();
     while let Some(part) = parts.next().await {
@@ -182,7 +186,7 @@ async fn read(body: Body, limit: usize, is_json: bool) -> Result<Bytes, Problem>
             return Err(not_json());
         }
         if bytes.len() + part.len() > limit {
-            return Err(Problem::new(Code::TooLarge, format!("the body exceeds {limit} bytes")));
+            return Err(too_large());
         }
         bytes.extend_from_slice(&part);
     }

@@ -18,6 +18,7 @@ use duractor::{
 use futures_util::{FutureExt, StreamExt, stream};
 use serde::Deserialize;
 use serde_json::{Value, json};
+use tokio::task::JoinSet;
 
 use crate::{
     access::Operation,
@@ -119,12 +120,16 @@ async fn respond<T: Send + 'static>(
     };
     let permit = call.watch_permit()?;
     let watch = watch.started().await?;
+    // A stalled caller's stream is not polled, so a task frees its place when its time is over.
+    let end = call.end_of_wait(wait_ms.unwrap_or(u64::MAX));
+    let mut timer = JoinSet::new();
+    timer.spawn(end.map(|()| drop(permit)));
 
     // The id lets a caller resume even if it is disconnected before the first item.
     let first = with_id(Message::default().comment("connected"), watch.cursor());
     let remaining = limit.map_or(u64::MAX, NonZeroU64::get);
     let context = call.context.clone();
-    let rest = stream::unfold((watch, remaining, permit), move |(mut watch, remaining, permit)| {
+    let rest = stream::unfold((watch, remaining), move |(mut watch, remaining)| {
         let (render, context) = (render.clone(), context.clone());
         async move {
             if remaining == 0 {
@@ -138,10 +143,10 @@ async fn respond<T: Send + 'static>(
                 }
                 Err(problem) => (problem_message(&problem), 0),
             };
-            Some((message, (watch, remaining, permit)))
+            Some((message, (watch, remaining)))
         }
     });
-    let rest = rest.take_until(call.end_of_wait(wait_ms.unwrap_or(u64::MAX)));
+    let rest = rest.take_until(async move { timer.join_next().await });
     let all = stream::iter([first]).chain(rest).map(Ok::<_, Infallible>);
     let body = Sse::new(all).keep_alive(KeepAlive::new().interval(KEEP_ALIVE));
     // The header turns off buffering in nginx.

@@ -140,6 +140,7 @@ struct Inner {
     env: Env,
     stores: Arc<Stores>,
     watches: Limits,
+    streams: Arc<crate::support::stream_budget::StreamBudget>,
     tracer: OnceLock<Arc<dyn Tracer>>,
 }
 
@@ -195,6 +196,7 @@ impl Client {
                 env,
                 stores,
                 watches,
+                streams: Arc::default(),
                 tracer,
             };
             let client = Self { inner: Arc::new(inner), preferred: None };

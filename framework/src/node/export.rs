@@ -24,8 +24,9 @@ impl Node {
     ///
     /// Returns [`AskError::UnknownCommand`] for a kind that is unknown or one of Duractor's own, and
     /// [`AskError::InvalidId`] for an invalid kind or key. The stream fails with
-    /// [`AskError::Unavailable`] if a shard does not reply, if a member runs an earlier release, or
-    /// if a failover has let a snapshot replace events that the export needs.
+    /// [`AskError::Unavailable`] if a shard does not reply, if a member runs an earlier release, if
+    /// a failover has let a snapshot replace events that the export needs, or if it has not been
+    /// polled for 5 seconds while other exports wait for memory.
     ///
     /// # Examples
     ///

@@ -5,12 +5,15 @@
 //! budget reacts to growth rather than to the level alone. If the application has always used more
 //! than half of the limit, the budget applies to twice the remainder.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+};
 
 use duractor_journal::env::{Memory, Offload};
 use parking_lot::Mutex;
 
-use crate::entity::error::AskError;
+use crate::{entity::error::AskError, support::stream_budget::StreamBudget};
 
 /// The longest time between two measurements while the node is in use.
 pub(crate) const SAMPLE_INTERVAL_MS: u64 = 50;
@@ -69,6 +72,7 @@ pub(crate) struct MemoryBudget {
     /// Until when the status reports that commands were rejected.
     report_until_ms: AtomicU64,
     learned: Mutex<Option<Learned>>,
+    pub(crate) streams: Arc<StreamBudget>,
 }
 
 /// What the measurements have shown.
@@ -127,6 +131,7 @@ impl MemoryBudget {
         let is_due = |next| (now >= next).then_some(now + SAMPLE_INTERVAL_MS);
         self.next_sample_ms.try_update(Relaxed, Relaxed, is_due).ok()?;
         let Memory { used, limit } = self.measure(process)?;
+        self.streams.fit(limit);
         let mut learned = self.learned.lock();
         let Learned { limit: last_limit, least_used, growth } = learned.get_or_insert_with(|| {
             tracing::info!(used, limit, "memory limit determined");

@@ -13,5 +13,6 @@ pub(crate) mod load_shedder;
 #[doc(hidden)]
 pub mod planted;
 pub(crate) mod ring;
+pub(crate) mod stream_budget;
 pub(crate) mod task;
 pub(crate) mod throttle;

@@ -27,6 +27,7 @@ mod readme;
 mod recovery;
 mod scale;
 mod scrub;
+mod slow_readers;
 mod splits;
 mod subscription;
 mod waiting;

@@ -81,7 +81,15 @@ struct Topic {
 struct Partition {
     first: u64,
     end: u64,
+    /// The offset at which an open transaction begins.
+    held: Option<u64>,
     records: BTreeMap<u64, Record>,
+}
+
+impl Partition {
+    fn readable_end(&self) -> u64 {
+        self.held.map_or(self.end, |it| it.min(self.end))
+    }
 }
 
 impl State {
@@ -226,6 +234,11 @@ impl SimBroker {
         self.change_partition(topic, partition, |it| drop(it.records.remove(&offset)));
     }
 
+    /// Hides the records from an offset on, as an open transaction does, or shows all again.
+    pub fn hold_back(&self, topic: &str, partition: u32, from: Option<u64>) {
+        self.change_partition(topic, partition, |it| it.held = from);
+    }
+
     /// Loses the records from an offset on and reuses their offsets, as a restored broker does.
     pub fn truncate(&self, topic: &str, partition: u32, end: u64) {
         self.change(|state| state.resets += 1);
@@ -259,7 +272,7 @@ impl SimBroker {
     ) -> Result<(Vec<Fetched>, u64), BrokerError> {
         let is_ready = || {
             let mut state = self.0.state.lock();
-            let is_idle = state.partition(topic, at).is_ok_and(|it| it.end <= from);
+            let is_idle = state.partition(topic, at).is_ok_and(|it| it.readable_end() <= from);
             (!must_wait || !is_idle || state.resets != resets).then_some(())
         };
         until(&self.0.changed, is_ready).await;
@@ -268,15 +281,17 @@ impl SimBroker {
                 return Err(BrokerError::Unavailable("the connection was reset".into()));
             }
             let repeated = if must_wait && state.has_fault() { state.rng.below(8) } else { 0 };
-            let Partition { end, records, .. } = state.partition(topic, at)?;
+            let partition = state.partition(topic, at)?;
+            let end = partition.readable_end();
             // Like JetStream, it silently continues after the records that have expired.
-            let records = records.range(from.saturating_sub(repeated)..).take(BATCH as usize);
+            let records = partition.records.range(from.saturating_sub(repeated)..);
+            let records = records.take_while(|it| *it.0 < end).take(BATCH as usize);
             let mut fetched: Vec<_> = records.map(|it| Fetched::Record(it.1.clone())).collect();
             let next = match fetched.last() {
                 Some(Fetched::Record(last)) if fetched.len() as u64 == BATCH => last.offset + 1,
-                _ => *end,
+                _ => end,
             };
-            let is_at_end = next == *end;
+            let is_at_end = next == end;
             state.fetched += fetched.len() as u64;
             fetched.extend(is_at_end.then_some(Fetched::End(next)));
             Ok((fetched, next))
@@ -295,10 +310,15 @@ impl Broker for SimBroker {
             let topic_id = Some(state.topic(topic)?.id);
             state.partition(topic, partition).map(|it| Bounds {
                 first: it.first,
-                end: it.end,
+                end: it.readable_end(),
                 topic_id,
             })
         }))
+    }
+
+    fn high_watermark<'a>(&'a self, topic: &'a str, at: u32) -> BrokerFuture<'a, Option<u64>> {
+        let end = self.0.state.lock().partition(topic, at).map(|it| Some(it.end));
+        Box::pin(async { end })
     }
 
     fn read(

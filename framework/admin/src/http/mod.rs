@@ -1,9 +1,10 @@
 //! The HTTP server and client that the admin API, its webhook and the CLI use.
 
 mod client;
+pub(crate) mod connections;
 pub(crate) mod extract;
 pub(crate) mod server;
-pub(crate) mod strangers;
+mod socket;
 pub(crate) mod tls;
 
 pub use client::{Client, ClientTls, client};

@@ -25,8 +25,8 @@ use crate::{
     context::{Context, Shared},
     error::ApiError,
     http::{
+        connections::Slot,
         extract::{Consumed, parse},
-        strangers::Slot,
         within,
     },
 };

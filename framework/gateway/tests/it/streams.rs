@@ -135,3 +135,18 @@ async fn event_source_gets_transient_problems_as_messages() {
     let last = forbidden.request("GET", "/counter/a/events", &browser, "".into()).await;
     assert_eq!(last.rejection(), (403, "forbidden"));
 }
+
+#[tokio::test]
+async fn streams_of_busy_tenants_leave_room_for_another() {
+    let (node, _dir) = node(EntitySettings::default()).await;
+    let api = Api::serve(watcher(&node).tenants().limits(Limits::default().watches(4))).await;
+    let mut open = Vec::new();
+    for (tenant, share) in [("a", 4), ("b", 4), ("c", 2), ("d", 1)] {
+        let headers = [("x-tenant", tenant)];
+        for _ in 0..share {
+            open.push(api.watch("/counter/a/events", &headers).await);
+        }
+        let refused = api.request("GET", "/counter/a/events?wait_ms=1", &headers, "".into()).await;
+        assert_eq!(refused.problem(), (503, "busy", false, true), "{tenant}");
+    }
+}

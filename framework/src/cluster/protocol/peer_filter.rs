@@ -59,11 +59,15 @@ impl Receiver for InRuntime {
 }
 
 /// A receiver that itself runs on that runtime, because it wakes a task for each command or reply.
-struct InBatches(Arc<Handover<Event>>);
+struct InBatches(Arc<Handover<(Event, Box<dyn Send>)>>);
 
 impl Receiver for InBatches {
     fn event(&self, event: Event) {
-        self.0.pass(event);
+        self.event_with(event, Box::new(()));
+    }
+
+    fn event_with(&self, event: Event, pending: Box<dyn Send>) {
+        self.0.pass((event, pending));
     }
 }
 
@@ -159,7 +163,8 @@ impl Transport for PeerFilter {
         let sessions = RwLock::default();
         let receiver: Arc<dyn Receiver> = match Handle::try_current() {
             Ok(home) if channel == Channel::Entities => {
-                Arc::new(InBatches(Handover::new(home, move |event| receiver.event(event))))
+                let handle = move |(event, pending)| receiver.event_with(event, pending);
+                Arc::new(InBatches(Handover::new(home, handle)))
             }
             home => Arc::new(InRuntime(home.ok(), receiver)),
         };
@@ -247,10 +252,14 @@ fn bytes_of(event: &Event) -> usize {
 
 impl Receiver for ChannelFilter {
     fn event(&self, event: Event) {
+        self.event_with(event, Box::new(()));
+    }
+
+    fn event_with(&self, event: Event, pending: Box<dyn Send>) {
         match event {
             Event::Frame { from, session, ref frame } => {
                 if self.passes(from, session, frame) {
-                    self.receiver.event(event);
+                    self.receiver.event_with(event, pending);
                 }
             }
             Event::Up { peer, session } => {
@@ -441,5 +450,69 @@ mod tests {
         assert_eq!(recorder.take(), [up(7), down(7)]);
         mock.event(down(7));
         assert_eq!((recorder.take(), gate.peers()), (vec![], vec![]));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::{runtime::Builder, sync::mpsc};
+
+    use super::*;
+    use crate::net::link::{LinkConfig, Links, Security};
+
+    struct Forward(mpsc::UnboundedSender<Event>);
+
+    impl Receiver for Forward {
+        fn event(&self, event: Event) {
+            let _ = self.0.send(event);
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn blocked_application_holds_back_commands_but_not_the_journal() {
+        let config = |node| {
+            let listen = "127.0.0.1:0".parse().unwrap();
+            let config = LinkConfig::new(Member::new(node, 1), "tests", listen, Security::Insecure);
+            LinkConfig { heartbeat_ms: 20_000, silence_ms: 600_000, ..config }
+        };
+        let [one, two] =
+            [Links::start(config(1)).await.unwrap(), Links::start(config(2)).await.unwrap()];
+        let filter = PeerFilter::new(two.clone());
+        let listen = |channel| {
+            let (sender, events) = mpsc::unbounded_channel();
+            filter.listen(channel, Arc::new(Forward(sender)));
+            events
+        };
+        // Nothing runs on this runtime until the test drives it.
+        let application = Builder::new_current_thread().build().unwrap();
+        let mut commands = (application.enter(), listen(Channel::Entities)).1;
+        let (mut cluster, mut journal) = (listen(Channel::Cluster), listen(Channel::Journal));
+        one.reach(&two.address().to_string());
+        let Some(Event::Up { peer, session }) = cluster.recv().await else { panic!("no link") };
+        filter.admit(peer, session);
+        journal.recv().await;
+
+        let send = |channel| one.send(two.me(), channel, Priority::Data, vec![0; 64 << 10].into());
+        let send_soon = async |channel| {
+            while send(channel).is_err() {
+                tokio::task::yield_now().await;
+            }
+        };
+        let mut accepted = 0;
+        for _ in 0..200 {
+            send_soon(Channel::Journal).await;
+            journal.recv().await;
+            accepted += usize::from(send(Channel::Entities).is_ok());
+        }
+        assert!(accepted << 16 <= config(1).data_window_bytes * 3 / 4, "{accepted}");
+
+        let handled = std::thread::spawn(move || {
+            // The first event is the link's start.
+            (0..accepted + 2).for_each(|_| drop(application.block_on(commands.recv())));
+        });
+        send_soon(Channel::Entities).await;
+        handled.join().unwrap();
+        one.shutdown().await;
+        two.shutdown().await;
     }
 }

@@ -1,4 +1,8 @@
 //! Credit-based flow control, which limits the bytes in flight to a peer.
+//!
+//! Bytes are acknowledged in order, as soon as they reach their receiver. Frames that a receiver has
+//! only queued are reported as a *backlog*, which counts against the secondary window. They
+//! therefore hold back further commands, but never the journal's frames behind them.
 
 use std::{
     collections::VecDeque,
@@ -19,6 +23,9 @@ pub(crate) struct Credit {
     taken: AtomicU64,
     /// The value of `taken` last reported to the peer.
     reported: AtomicU64,
+    /// The bytes from the peer that wait to be handled, and what was last reported of them.
+    backlog: AtomicU64,
+    reported_backlog: AtomicU64,
 }
 
 /// Counters of the bytes sent.
@@ -29,6 +36,8 @@ struct Sent {
     acked: u64,
     /// The bytes in flight that are charged to the secondary window.
     secondary: u64,
+    /// The acknowledged bytes that the peer has yet to handle.
+    backlog: u64,
     /// The frames in the secondary window, each with its end offset in the total sent and its size.
     secondary_frames: VecDeque<(u64, u64)>,
 }
@@ -61,7 +70,7 @@ impl Credit {
     pub(crate) fn spend_secondary(&self, bytes: usize) -> bool {
         let bytes = bytes as u64 + FRAME_COST;
         let mut sent = self.sent.lock();
-        let allowed = fits(sent.secondary, bytes, self.window / 2);
+        let allowed = fits(sent.secondary + sent.backlog, bytes, self.window / 2);
         if allowed {
             sent.all += bytes;
             sent.secondary += bytes;
@@ -89,6 +98,35 @@ impl Credit {
     pub(crate) fn take(&self, bytes: usize) -> bool {
         let taken = self.taken.fetch_add(bytes as u64 + FRAME_COST, SeqCst) + bytes as u64;
         taken.saturating_sub(self.reported.load(SeqCst)) >= self.window / 8
+    }
+
+    /// Records the peer's backlog.
+    pub(crate) fn set_backlog(&self, bytes: u64) {
+        let mut sent = self.sent.lock();
+        sent.backlog = bytes.min(sent.all);
+    }
+
+    /// Records that a frame waits to be handled.
+    pub(crate) fn queued(&self, bytes: usize) {
+        self.backlog.fetch_add(bytes as u64 + FRAME_COST, SeqCst);
+    }
+
+    /// Records that a frame was handled. Returns true if the peer must learn of that.
+    pub(crate) fn handled(&self, bytes: usize) -> bool {
+        self.backlog.fetch_sub(bytes as u64 + FRAME_COST, SeqCst);
+        self.rough_backlog() < self.reported_backlog.load(SeqCst)
+    }
+
+    /// Returns the backlog in steps, so that the usual short one needs no report.
+    fn rough_backlog(&self) -> u64 {
+        let step = (self.window / 8).max(1);
+        self.backlog.load(SeqCst) / step * step
+    }
+
+    /// Returns the backlog to report, and whether it has changed since the last report.
+    pub(crate) fn report_backlog(&self) -> (u64, bool) {
+        let backlog = self.rough_backlog();
+        (backlog, self.reported_backlog.swap(backlog, SeqCst) != backlog)
     }
 
     /// Returns the total to acknowledge, and whether it has changed since the last acknowledgement.

@@ -3,7 +3,7 @@
 use std::{
     collections::VecDeque,
     sync::{
-        Arc, OnceLock,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
 };
@@ -80,6 +80,7 @@ pub(crate) struct Forming {
 
 /// One session with one peer.
 pub(crate) struct Link {
+    me: Weak<Link>,
     pub(crate) peer: Member,
     pub(crate) boot: u64,
     /// The actor id of the peer's gateway within its process.
@@ -107,6 +108,7 @@ pub(crate) struct Link {
     pub(crate) heartbeat: HeartbeatMonitor,
     /// The credit of the Control, Data and Bulk classes.
     credit: [Credit; 3],
+    reporting: Mutex<()>,
     outbox: Mutex<Outbox>,
     early: Mutex<EarlyBuffer>,
     tasks: Mutex<Vec<AbortHandle>>,
@@ -130,7 +132,8 @@ impl Link {
         receivers: Arc<Receivers>,
         traffic: Arc<Counters>,
     ) -> Arc<Self> {
-        Arc::new(Self {
+        Arc::new_cyclic(|me| Self {
+            me: me.clone(),
             peer: met.peer,
             boot: met.boot,
             gateway: met.gateway,
@@ -154,6 +157,7 @@ impl Link {
                 Credit::new(config.data_window_bytes),
                 Credit::new(config.bulk_window_bytes),
             ],
+            reporting: Mutex::default(),
             outbox: Mutex::default(),
             early: Mutex::new(EarlyBuffer::new(config)),
             tasks: Mutex::default(),
@@ -306,13 +310,15 @@ impl Link {
     }
 
     fn send_credit(&self) {
-        let acks = self.credit.each_ref().map(Credit::report);
-        if acks.iter().any(|(_, changed)| *changed) {
-            let mut bytes = [0; 24];
-            for (at, (taken, _)) in acks.iter().enumerate() {
-                bytes[at * 8..at * 8 + 8].copy_from_slice(&taken.to_le_bytes());
+        // A report must not overtake a later one.
+        let _turn = self.reporting.lock();
+        let backlogs = (Kind::Backlog, self.credit.each_ref().map(Credit::report_backlog));
+        for (kind, numbers) in
+            [backlogs, (Kind::Credit, self.credit.each_ref().map(Credit::report))]
+        {
+            if numbers.iter().any(|(_, changed)| *changed) {
+                self.record(kind, 0, numbers.map(|it| it.0.to_le_bytes()).as_flattened());
             }
-            self.record(Kind::Credit, 0, &bytes);
         }
     }
 
@@ -388,7 +394,8 @@ impl Link {
                 self.heartbeat.record_heartbeat();
                 true
             }
-            Kind::Credit => self.take_credit(&bytes),
+            Kind::Credit => self.take_report(&bytes, Credit::ack),
+            Kind::Backlog => self.take_report(&bytes, Credit::set_backlog),
             Kind::Renewal if bytes.len() > MAX_RENEWAL_BYTES => false,
             // Verifying it here would delay the votes and heartbeats of all peers.
             Kind::Renewal => {
@@ -411,9 +418,9 @@ impl Link {
         self.renewal.lock().take()
     }
 
-    fn take_credit(&self, bytes: &[u8]) -> bool {
-        for (credit, taken) in self.credit.iter().zip(bytes.as_chunks().0) {
-            credit.ack(u64::from_le_bytes(*taken));
+    fn take_report(&self, bytes: &[u8], record: fn(&Credit, u64)) -> bool {
+        for (credit, number) in self.credit.iter().zip(bytes.as_chunks().0) {
+            record(credit, u64::from_le_bytes(*number));
         }
         bytes.len() == 24
     }
@@ -431,9 +438,30 @@ impl Link {
     fn dispatch(&self, class: Priority, channel: u8, frame: Bytes) {
         let bytes = frame.len();
         let event = Event::Frame { from: self.peer, session: self.number, frame };
-        self.receivers.dispatch(channel, event);
+        if channel == Channel::Entities as u8 {
+            self.credit[class as usize].queued(bytes);
+            let pending = Pending { link: self.me.clone(), class, bytes };
+            self.receivers.dispatch_with(channel, event, Box::new(pending));
+        } else {
+            self.receivers.dispatch(channel, event);
+        }
         if self.credit[class as usize].take(bytes) {
             self.send_credit();
         }
+    }
+}
+
+/// A frame that its receiver has yet to handle.
+struct Pending {
+    link: Weak<Link>,
+    class: Priority,
+    bytes: usize,
+}
+
+impl Drop for Pending {
+    fn drop(&mut self) {
+        let link = self.link.upgrade();
+        link.filter(|it| it.credit[self.class as usize].handled(self.bytes))
+            .inspect(|it| it.send_credit());
     }
 }

@@ -32,6 +32,13 @@ impl Receivers {
         }
     }
 
+    /// Like [`dispatch`](Self::dispatch), with a guard that lasts until the event is handled.
+    pub(crate) fn dispatch_with(&self, channel: u8, event: Event, pending: Box<dyn Send>) {
+        if let Some(receiver) = self.get(channel) {
+            receiver.event_with(event, pending);
+        }
+    }
+
     /// Passes an event to the receivers of all channels.
     pub(crate) fn broadcast(&self, event: impl Fn() -> Event) {
         for channel in CHANNELS {

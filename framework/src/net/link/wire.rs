@@ -294,6 +294,8 @@ pub(crate) enum Kind {
     Renewal,
     /// A [compressed piece](super::lane_codec) of a lane's records.
     Compressed,
+    /// The bytes of each class that were consumed but wait to be handled, in the form of `Credit`.
+    Backlog,
     /// A kind that a later release added. The record is skipped, and uses no credit.
     Unknown(u8),
 }
@@ -309,12 +311,13 @@ impl Kind {
             Self::Beat => 6,
             Self::Renewal => 7,
             Self::Compressed => 8,
+            Self::Backlog => 9,
             Self::Unknown(number) => number,
         }
     }
 
     fn of(number: u8) -> Option<Self> {
-        if number > Self::Compressed.number() {
+        if number > Self::Backlog.number() {
             return Some(Self::Unknown(number));
         }
         [
@@ -325,6 +328,7 @@ impl Kind {
             Self::Beat,
             Self::Renewal,
             Self::Compressed,
+            Self::Backlog,
         ]
         .into_iter()
         .find(|kind| kind.number() == number)
@@ -416,6 +420,7 @@ mod tests {
             (Kind::Beat, 6),
             (Kind::Renewal, 7),
             (Kind::Compressed, 8),
+            (Kind::Backlog, 9),
         ] {
             assert_eq!(Head { kind, channel: 4, length: 300 }.encode(), [number, 4, 44, 1, 0, 0]);
         }

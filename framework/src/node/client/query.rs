@@ -31,7 +31,7 @@ use crate::{
         source::{Remote, Source},
         wire::{ClientRead, Reply, Request},
     },
-    support::task::deadline,
+    support::{stream_budget::StreamBudget, task::deadline},
 };
 
 impl Client {
@@ -129,6 +129,10 @@ impl Remote for Reads {
 
     fn is_closed(&self) -> bool {
         self.inner.closed.load(Relaxed)
+    }
+
+    fn budget(&self) -> &Arc<StreamBudget> {
+        &self.inner.streams
     }
 
     fn ask<'a>(

@@ -30,7 +30,7 @@ use crate::{
         },
     },
     sharding::router::{Outgoing, decode_remote_reply},
-    support::task::deadline,
+    support::{stream_budget::StreamBudget, task::deadline},
 };
 
 impl<E: EventSourced> ClientRef<E> {
@@ -82,6 +82,10 @@ impl Connection for Watched {
 
     fn limits(&self) -> &Limits {
         &self.inner.watches
+    }
+
+    fn budget(&self) -> &Arc<StreamBudget> {
+        &self.inner.streams
     }
 
     fn admit(&self) -> Result<Duration, AskError> {

@@ -185,7 +185,8 @@ fn journal(out: &mut Collected, shared: &NodeContext, cluster: Option<&ClusterSt
     out.gauge(names::DISK_FULL, shortage.is_some_and(|shortage| shortage.is_disk_full()));
     let Some(stats) = shared.journal.stats() else { return };
     out.gauge(names::LOG_BYTES, stats.log_bytes);
-    let known = [("log_index", stats.index_bytes), ("log_cache", stats.cache_bytes)];
+    let streams = ("streams", shared.memory.streams.used() as u64);
+    let known = [("log_index", stats.index_bytes), ("log_cache", stats.cache_bytes), streams];
     let all = shared.env.offload.own_memory();
     let other = all.map(|all| ("other", all.saturating_sub(known.iter().map(|it| it.1).sum())));
     for (component, bytes) in known.into_iter().chain(other) {

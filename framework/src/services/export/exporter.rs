@@ -15,6 +15,7 @@ use super::{
     cut::Cut,
     input::MAX_LINE_BYTES,
     line::{Exported, FORMAT, Marker},
+    metered::{Lines, metered},
     read::WHOLE,
     wire::{Filter, Item, Piece, Query, TIMEOUT, ask, decode, malformed},
 };
@@ -115,13 +116,15 @@ pub(crate) async fn export(
         pieces,
         lines: Some(0),
     };
-    let rest = stream::try_unfold(exporter, |mut exporter| async move {
-        Ok::<_, AskError>(exporter.next().await?.map(|chunk| (chunk, exporter)))
-    });
-    Ok(stream::iter([Ok(start)]).chain(rest).boxed())
+    let budget = exporter.shared.memory.streams.clone();
+    Ok(stream::iter([Ok(start)]).chain(metered(budget, exporter)).boxed())
 }
 
-impl Exporter {
+impl Lines for Exporter {
+    fn held_bytes(&self) -> usize {
+        self.pieces.iter().flat_map(|it| &it.items).map(Item::size).sum()
+    }
+
     /// Makes at most one query, and returns the lines that are ready after it. A query that a split
     /// interrupts is repeated by the next call.
     async fn next(&mut self) -> Result<Option<Bytes>, AskError> {
@@ -191,7 +194,9 @@ impl Exporter {
         });
         text.await.unwrap_or(Err(AskError::ShuttingDown))
     }
+}
 
+impl Exporter {
     /// Takes the items up to the first entity that has more to read, to keep its lines together.
     fn take_ready(&mut self) -> Vec<(EntityId, Vec<Item>)> {
         let mut ready = Vec::new();

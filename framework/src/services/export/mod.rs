@@ -17,6 +17,7 @@ mod import;
 mod in_doubt;
 mod input;
 mod line;
+mod metered;
 mod owner;
 mod plan;
 mod prepare;

@@ -30,8 +30,8 @@ use super::{
 /// then, and ends. Each shard's events, and so each entity's, come in commit order. Shards are
 /// interleaved by timestamp.
 ///
-/// The stream continues through shard moves and node failures. It reads only a few pages per shard
-/// ahead of its consumer. Dropping the future of `next` loses nothing.
+/// The stream continues through shard moves and node failures. It reads up to two pages per shard
+/// ahead, and reads them again if its consumer stalls or other streams need the memory. Dropping the future of `next` loses nothing.
 ///
 /// # Errors
 ///

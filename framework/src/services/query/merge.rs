@@ -1,40 +1,33 @@
 //! Merging the records of all shards into one stream with a cursor.
-//!
-//! Each shard has a task that reads ahead by at most two pages.
 
 use std::{
-    collections::VecDeque,
     sync::Arc,
     task::{Context, Poll, ready},
     time::Duration,
 };
 
-use duractor_journal::{
-    EventRecord, Position, ShardId, ShardMap,
-    follow::{Filter, Page},
-};
+use duractor_journal::{EventRecord, Position, ShardId, ShardMap, follow::Filter};
 use futures_util::{
     FutureExt,
-    future::{BoxFuture, Shared, pending, try_join_all},
+    future::{BoxFuture, Shared, try_join_all},
 };
-use tokio::{runtime::Handle, sync::mpsc, task::coop::unconstrained};
+use tokio::{runtime::Handle, task::coop::unconstrained};
 
 use super::{
     cursor::{EventCursor, Mark, Place},
     error::QueryError,
+    lane::{Buffer, Buffers, Filler, Lane, check_lineage},
     owner::LONG_POLL,
     reader::Reader,
     source::Source,
 };
-use crate::{
-    entity::error::AskError,
-    support::task::{AbortOnDrop, spawn},
+use crate::support::{
+    stream_budget::Account,
+    task::{AbortOnDrop, spawn},
 };
 
 /// How long a shard may be unavailable by default, unless the stream is live.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often the end moves because states were superseded, so that a slow reader still ends.
-const MAX_EXTENSIONS: usize = 8;
 
 type Lookup = Shared<BoxFuture<'static, Result<Place, QueryError>>>;
 
@@ -53,6 +46,9 @@ pub(crate) struct Merge {
     lookup: Option<(Lookup, Option<AbortOnDrop>)>,
     lineage: Option<u64>,
     lanes: Vec<Lane>,
+    /// The shards that the lanes were started for.
+    map: ShardMap,
+    buffers: Arc<Account<Buffers>>,
     /// The lane of the last record, and its mark once that record is finished.
     current: Option<(usize, Mark)>,
     /// Whether the cursor has advanced since this was cleared.
@@ -62,45 +58,11 @@ pub(crate) struct Merge {
     has_failed: bool,
 }
 
-/// One shard's part of a merge.
-struct Lane {
-    mark: Mark,
-    /// The position at which the lane has caught up, once that is known.
-    end: Option<Position>,
-    /// The rest of the current page.
-    records: VecDeque<EventRecord>,
-    through: Position,
-    pages: mpsc::Receiver<Result<Delivery, QueryError>>,
-    _task: AbortOnDrop,
-}
-
-struct Delivery {
-    lineage: u64,
-    end: Position,
-    has_gap: bool,
-    page: Page,
-}
-
-impl Lane {
-    fn is_caught_up(&self) -> bool {
-        self.end.is_some_and(|end| self.mark.complete() >= end)
-    }
-
-    fn accept(&mut self, Delivery { end, page, .. }: Delivery) {
-        (self.end, self.through, self.records) = (Some(end), page.through, page.records.into());
-        let Mark { position, part } = self.mark;
-        if let Some(hash) = part.filter(|_| position.index() == 0) {
-            self.records.retain(|it| (it.position, it.entity.hash64()) > (position, hash));
-        }
-        if self.records.is_empty() && self.through >= position {
-            self.mark = Mark::after(self.through);
-        }
-    }
-}
-
 impl Merge {
     pub(crate) fn new(source: Source, filter: Filter) -> Self {
         Self {
+            map: source.map().get(),
+            buffers: source.budget().open(Buffers::new()),
             source,
             filter: Arc::new(filter),
             is_live: false,
@@ -133,6 +95,11 @@ impl Merge {
 
     /// Stops reading. The next poll starts again from the cursor, with the current settings.
     pub(crate) fn restart(&mut self) {
+        self.buffers.take(Vec::clear);
+        self.forget_lanes();
+    }
+
+    fn forget_lanes(&mut self) {
         self.place = self.cursor().0;
         (self.lanes, self.current, self.has_failed) = (Vec::new(), None, false);
     }
@@ -211,7 +178,11 @@ impl Merge {
         if self.has_failed {
             self.restart();
         }
-        let filled = ready!(self.poll_lanes(cx, |lane| lane.end.is_none()));
+        let account = self.buffers.clone();
+        let started = |buffers: &mut _, cx: &mut Context<'_>| {
+            self.poll_lanes(cx, buffers, |lane, _| lane.end.is_none())
+        };
+        let filled = ready!(account.poll(cx, started));
         Poll::Ready(filled.inspect_err(|_| self.has_failed = true))
     }
 
@@ -225,9 +196,17 @@ impl Merge {
             return Poll::Ready(None);
         }
         self.finish();
+        self.buffers.clone().poll(cx, |buffers, cx| self.poll_oldest(cx, buffers))
+    }
+
+    fn poll_oldest(
+        &mut self,
+        cx: &mut Context<'_>,
+        buffers: &mut Buffers,
+    ) -> Poll<Option<Result<EventRecord, QueryError>>> {
         let is_live = self.is_live;
-        let is_empty = |lane: &Lane| lane.records.is_empty() && (is_live || !lane.is_caught_up());
-        match self.poll_lanes(cx, is_empty) {
+        let needs = |lane: &Lane, is_empty| is_empty && (is_live || !lane.is_caught_up());
+        match self.poll_lanes(cx, buffers, needs) {
             Poll::Ready(Err(error)) => {
                 self.has_failed = true;
                 return Poll::Ready(Some(Err(error)));
@@ -235,7 +214,7 @@ impl Merge {
             Poll::Pending if !is_live => return Poll::Pending,
             _ => {}
         }
-        let heads = self.lanes.iter_mut().enumerate();
+        let heads = buffers.iter_mut().enumerate().filter_map(|(at, it)| Some((at, it.as_mut()?)));
         let heads =
             heads.filter_map(|(at, lane)| Some((lane.records.front()?.timestamp, at, lane)));
         let oldest = heads.min_by_key(|head| head.0);
@@ -276,50 +255,57 @@ impl Merge {
         }
     }
 
-    /// Receives pages until no lane `needs` one. A split fails its shard's lane, and all lanes then
-    /// start again from the cursor.
+    /// Receives pages until no lane `needs` one, given whether its buffer is empty. A split fails
+    /// its shard's lane, and all lanes then start again from the cursor.
     fn poll_lanes(
         &mut self,
         cx: &mut Context<'_>,
-        needs: impl Fn(&Lane) -> bool,
+        buffers: &mut Buffers,
+        needs: impl Fn(&Lane, bool) -> bool,
     ) -> Poll<Result<(), QueryError>> {
         loop {
-            let polled = ready!(self.poll_current_lanes(cx, &needs));
+            let polled = ready!(self.poll_current_lanes(cx, buffers, &needs));
             if polled.is_ok() || !(1..self.source.map().count().into()).contains(&self.lanes.len())
             {
                 return Poll::Ready(polled);
             }
-            self.restart();
+            buffers.clear();
+            self.forget_lanes();
         }
     }
 
     fn poll_current_lanes(
         &mut self,
         cx: &mut Context<'_>,
-        needs: impl Fn(&Lane) -> bool,
+        buffers: &mut Buffers,
+        needs: impl Fn(&Lane, bool) -> bool,
     ) -> Poll<Result<(), QueryError>> {
         if self.lanes.is_empty() {
             ready!(self.poll_start(cx))?;
+            let lanes = (0..).map(ShardId).zip(&self.lanes);
+            *buffers = lanes.map(|(shard, lane)| Some(self.buffer(shard, *lane))).collect();
         }
         let mut all = Poll::Ready(Ok(()));
-        for lane in &mut self.lanes {
-            while needs(lane) {
-                let Poll::Ready(delivery) = lane.pages.poll_recv(cx) else {
+        for (at, buffer) in buffers.iter_mut().enumerate() {
+            while needs(&self.lanes[at], buffer.as_ref().is_none_or(|it| it.records.is_empty())) {
+                let start = || self.buffer(ShardId(at as u16), self.lanes[at]);
+                // The lane moves only if the page has the right lineage.
+                let mut lane = self.lanes[at];
+                let Poll::Ready(page) = buffer.get_or_insert_with(start).poll_page(cx, &mut lane)
+                else {
                     all = Poll::Pending;
                     break;
                 };
-                let delivery = delivery.unwrap_or(Err(AskError::ShuttingDown.into()))?;
-                let known = *self.lineage.get_or_insert(delivery.lineage);
-                check_lineage(Some(known), delivery.lineage)?;
-                self.has_gap |= delivery.has_gap;
-                lane.accept(delivery);
-                self.has_advanced = true;
+                let (lineage, has_gap) = page?;
+                check_lineage(Some(*self.lineage.get_or_insert(lineage)), lineage)?;
+                (self.lanes[at], self.has_advanced) = (lane, true);
+                self.has_gap |= has_gap;
             }
         }
         all
     }
 
-    /// Starts the lanes.
+    /// Finds where the lanes start.
     fn poll_start(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), QueryError>> {
         let known = usize::from(self.source.map().count());
         let is_ahead = matches!(&self.place, Place::At { marks, .. } if marks.len() > known);
@@ -346,86 +332,17 @@ impl Merge {
             return Poll::Ready(Err(QueryError::OtherShardCount { cursor, current: shards }));
         }
         (self.lineage, self.lookup) = (lineage, None);
-        let lanes = (0..shards).map(ShardId).zip(marks);
-        self.lanes = lanes.map(|(shard, mark)| self.lane((shard, &map), mark)).collect();
+        (self.lanes, self.map) = (marks.into_iter().map(Lane::new).collect(), map);
         Poll::Ready(Ok(()))
     }
 
-    fn lane(&self, (shard, map): (ShardId, &ShardMap), mark: Mark) -> Lane {
-        let (source, is_live, lineage) = (self.source.clone(), self.is_live, self.lineage);
+    fn buffer(&self, shard: ShardId, lane: Lane) -> Buffer {
+        let (source, is_live) = (self.source.clone(), self.is_live);
         let timeout = self.timeout.or((!is_live).then_some(DEFAULT_TIMEOUT));
-        let from = (Filter::clone(&self.filter), mark.complete());
-        let reader = Reader::new(source.clone(), (shard, map), from, timeout);
-        let patience = self.patience;
-        let (sender, pages) = mpsc::channel(1);
-        let task = spawn(Box::pin(async move {
-            let closing = async {
-                match source.node() {
-                    Some(shared) => shared.closing().await,
-                    None => pending().await,
-                }
-            };
-            let read = tokio::select! {
-                biased;
-                () = closing => Err(source.closed_error().unwrap_or(AskError::ShuttingDown).into()),
-                read = read(reader, shard, (lineage, mark), (is_live, patience), &sender) => read,
-            };
-            if let Err(error) = read {
-                let _ = sender.send(Err(error)).await;
-            }
-        }));
-        let records = VecDeque::new();
-        let _task = AbortOnDrop::new(&task);
-        Lane { mark, end: None, records, through: mark.complete(), pages, _task }
-    }
-}
-
-fn check_lineage(cursor: Option<u64>, current: u64) -> Result<(), QueryError> {
-    match cursor {
-        Some(cursor) if cursor != current => Err(QueryError::OtherLineage { cursor, current }),
-        _ => Ok(()),
-    }
-}
-
-/// Sends a shard's pages to its lane, starting with an empty one.
-async fn read(
-    mut reader: Reader,
-    shard: ShardId,
-    (lineage, mark): (Option<u64>, Mark),
-    (is_live, patience): (bool, Duration),
-    sender: &mpsc::Sender<Result<Delivery, QueryError>>,
-) -> Result<(), QueryError> {
-    let failed = |error| QueryError::of_read(shard, error);
-    let found = reader.end().await.map_err(failed)?;
-    check_lineage(lineage, reader.lineage)?;
-    if mark.position > found.committed {
-        return Err(QueryError::CursorAhead { shard });
-    }
-    let mut end = found.acknowledged.max(mark.position);
-    // Only a cursor has a lineage. Without one, the stream starts at the oldest remaining event.
-    let has_gap =
-        lineage.is_some() && mark.complete() < end && reader.has_gap().await.map_err(failed)?;
-    let mut extensions = if mark.complete() < end { 0 } else { MAX_EXTENSIONS };
-    let mut page = Page { records: Vec::new(), through: mark.complete() };
-    loop {
-        if page.through >= end {
-            reader.set_patience(patience);
-        }
-        let is_last = !is_live && page.through >= end;
-        if is_last {
-            page.records.retain(|record| record.position <= end);
-            page.through = end;
-        }
-        let delivery = Delivery { lineage: reader.lineage, end, has_gap, page };
-        if sender.send(Ok(delivery)).await.is_err() || is_last {
-            return Ok(());
-        }
-        page = reader.next().await.map_err(failed)?;
-        while page.through >= end && extensions < MAX_EXTENSIONS {
-            match reader.extended(end).await.map_err(failed)? {
-                Some(later) => (end, extensions) = (later, extensions + 1),
-                None => extensions = MAX_EXTENSIONS,
-            }
-        }
+        let from = (Filter::clone(&self.filter), lane.mark.complete());
+        let reader = Reader::new(source.clone(), (shard, &self.map), from, timeout);
+        let (lineage, patience, account) =
+            (self.lineage, self.patience, Arc::downgrade(&self.buffers));
+        Filler { source, reader, shard, lane, lineage, is_live, patience, account }.start()
     }
 }

@@ -7,6 +7,7 @@ pub(crate) mod error;
 pub(crate) mod events;
 pub(crate) mod gaps;
 pub(crate) mod keys;
+mod lane;
 mod live;
 mod matcher;
 pub(crate) mod merge;

@@ -39,7 +39,7 @@ pub(super) const LONG_POLL: Duration = Duration::from_secs(2);
 /// would cost a request.
 const GATHER: Duration = Duration::from_millis(50);
 /// The size at which a page is not extended further.
-const PAGE_BYTES: usize = 256 << 10;
+pub(super) const PAGE_BYTES: usize = 256 << 10;
 /// How long the owner tries to rule out that a deletion concerns a query.
 const GAP_SEARCH: Duration = Duration::from_millis(500);
 
@@ -89,9 +89,10 @@ async fn answer(
     };
     let body = match request {
         Request::End => Body::End(end(shared, hold).await?),
-        Request::Page { filter, after, patience_ms } => {
+        Request::Page { filter, after, patience_ms, bytes } => {
             let patience = Duration::from_millis(patience_ms).min(LONG_POLL);
-            send(page(shared, shard, (filter, after), patience, is_client).await?)
+            let bytes = bytes.map_or(PAGE_BYTES, |it| it.clamp(1, PAGE_BYTES));
+            send(page(shared, shard, (filter, after), (patience, bytes), is_client).await?)
         }
         Request::States { filter, after } => {
             send(states::page(shared, shard, filter, after).await?)
@@ -148,7 +149,7 @@ async fn page(
     shared: &Arc<NodeContext>,
     shard: ShardId,
     (filter, after): (Filter, Position),
-    patience: Duration,
+    (patience, max_bytes): (Duration, usize),
     is_client: bool,
 ) -> Result<Page, AskError> {
     let is_visible = |record: &EventRecord| {
@@ -171,7 +172,7 @@ async fn page(
         page.records.append(&mut next.records);
         page.through = next.through;
         let waits = bytes == 0 && !patience.is_zero();
-        if bytes >= PAGE_BYTES || (!waits && page.through >= end && (after < end || bytes > 0)) {
+        if bytes >= max_bytes || (!waits && page.through >= end && (after < end || bytes > 0)) {
             break;
         }
         until = until.min(if waits { patient_until } else { deadline(GATHER) });

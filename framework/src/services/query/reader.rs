@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     live,
-    owner::LONG_POLL,
+    owner::{LONG_POLL, PAGE_BYTES},
     source::{Source, unexpected},
     states,
     wire::{Body, End, Request},
@@ -33,6 +33,9 @@ const REMOTE_PERIOD: Duration = Duration::from_secs(5);
 /// How long an owner has to reply, in addition to a long poll.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The size of the first page from an owner. It doubles with each page that has records, so that a
+/// consumer that stalls early has caused little work.
+const FIRST_PAGE_BYTES: usize = 4 << 10;
 /// How long requests fail before that is logged.
 const WARN_AFTER: Duration = Duration::from_secs(10);
 
@@ -71,6 +74,7 @@ pub(super) struct Reader {
     has_states: bool,
     /// How long commits that do not match may go unreported.
     patience: Duration,
+    page_bytes: usize,
     local: Option<Pages>,
     /// The local replica is not used before this time.
     remote_until: Instant,
@@ -97,6 +101,7 @@ impl Reader {
             timeout,
             has_states,
             patience: Duration::ZERO,
+            page_bytes: FIRST_PAGE_BYTES,
             local,
             remote_until,
             lineage: 0,
@@ -162,10 +167,11 @@ impl Reader {
                 None => {
                     let (filter, after) = (self.filter.clone(), self.after);
                     let patience_ms = self.patience.as_millis() as u64;
+                    let bytes = Some(self.page_bytes).filter(|it| *it < PAGE_BYTES);
                     let (request, limit) = match wants_states {
                         true => (Request::States { filter, after }, 10 * REQUEST_TIMEOUT),
                         false => (
-                            Request::Page { filter, after, patience_ms },
+                            Request::Page { filter, after, patience_ms, bytes },
                             LONG_POLL + REQUEST_TIMEOUT,
                         ),
                     };
@@ -175,6 +181,8 @@ impl Reader {
             };
             if page.through > self.after {
                 self.after = page.through;
+                self.page_bytes =
+                    PAGE_BYTES.min(self.page_bytes << u8::from(!page.records.is_empty()));
                 return Ok(page);
             }
         }

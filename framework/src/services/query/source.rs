@@ -11,7 +11,7 @@ use crate::{
     codec::json::Json,
     entity::error::AskError,
     runtime::{dispatch, node_context::NodeContext, wakeups::shard_address},
-    support::task::deadline,
+    support::{stream_budget::StreamBudget, task::deadline},
 };
 
 /// A client's connection to the cluster.
@@ -19,6 +19,8 @@ pub(crate) trait Remote: Send + Sync {
     fn map(&self) -> &SharedShardMap;
 
     fn is_closed(&self) -> bool;
+
+    fn budget(&self) -> &Arc<StreamBudget>;
 
     /// Sends a request to the owner of an entity's shard.
     fn ask<'a>(
@@ -41,6 +43,13 @@ impl Source {
         match self {
             Self::Node(shared) => &shared.map,
             Self::Client(client) => client.map(),
+        }
+    }
+
+    pub(super) fn budget(&self) -> &Arc<StreamBudget> {
+        match self {
+            Self::Node(shared) => &shared.memory.streams,
+            Self::Client(client) => client.budget(),
         }
     }
 

@@ -45,6 +45,9 @@ pub(crate) enum Request {
         /// How long the owner may hold a page without records.
         #[serde(default)]
         patience_ms: u64,
+        /// The size at which the page should end, if that is below the owner's.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        bytes: Option<usize>,
     },
     /// Replies with the next page of [stored states](super::states).
     States { filter: Filter, after: Position },
@@ -129,6 +132,17 @@ pub(super) fn size(record: &EventRecord) -> usize {
         + name.len()
         + payload.len()
         + texts.map(|text| text.len() + 1).sum::<usize>()
+}
+
+/// Copies a record's bytes out of the larger buffer that they may be part of, and returns the
+/// memory that the record then takes.
+pub(crate) fn detach(record: &mut EventRecord) -> usize {
+    let copy = |bytes: &mut Bytes| *bytes = Bytes::copy_from_slice(bytes);
+    copy(&mut record.event.payload);
+    let reply = record.request.iter_mut().map(|it| (copy(&mut it.reply), 64 + it.reply.len()).1);
+    // A map's first node has room for eleven entries.
+    let metadata = if record.event.metadata.is_empty() { 0 } else { 24 * size_of::<String>() };
+    reply.sum::<usize>() + metadata + size_of::<EventRecord>() + size(record)
 }
 
 impl From<EventRecord> for Record {

@@ -15,6 +15,7 @@ use crate::{
     entity::{error::AskError, event_sourced::EventSourced},
     runtime::{dispatch, entity_ref::EntityRef},
     services::query::{change::Change, entity::PastState},
+    support::stream_budget::StreamBudget,
 };
 
 impl<E: EventSourced> EntityRef<E> {
@@ -65,6 +66,10 @@ impl<E: EventSourced> Connection for EntityRef<E> {
 
     fn limits(&self) -> &Limits {
         self.kind.shared.state()
+    }
+
+    fn budget(&self) -> &Arc<StreamBudget> {
+        &self.kind.shared.memory.streams
     }
 
     fn admit(&self) -> Result<Duration, AskError> {

@@ -26,7 +26,10 @@ use crate::{
     codec::json::Json,
     entity::error::AskError,
     services::query::{error::QueryError, wire::StateImage},
-    support::task::{AbortOnDrop, deadline},
+    support::{
+        stream_budget::StreamBudget,
+        task::{AbortOnDrop, deadline},
+    },
 };
 
 /// The maximum number of watches of a node or client. Their requests share the router's limit with
@@ -48,6 +51,8 @@ pub(crate) trait Connection: Send + Sync + 'static {
     fn shard(&self) -> ShardId;
 
     fn limits(&self) -> &Limits;
+
+    fn budget(&self) -> &Arc<StreamBudget>;
 
     /// Checks that a watch may start, and returns how long that may take.
     fn admit(&self) -> Result<Duration, AskError>;
@@ -103,14 +108,14 @@ pub(super) enum Wanted {
 pub(super) fn pages(
     connection: Arc<dyn Connection>,
     (from, lineage): (Start, Option<u64>),
-    wanted: Wanted,
+    (wanted, phase): (Wanted, Phase),
 ) -> BoxStream<'static, Result<Page, QueryError>> {
     let awaited = match wanted {
         Wanted::Events(names) => names.iter().map(ToString::to_string).collect(),
         Wanted::States => Vec::new(),
     };
     let wants_state = wanted == Wanted::States;
-    let request = Request { phase: Phase::Open, from, wants_state, awaited };
+    let request = Request { phase, from, wants_state, awaited };
     let reader = Reader { connection, request, lineage, slot: None };
     let next = |mut reader: Reader| async move {
         let page = reader.next().await?;
@@ -152,10 +157,12 @@ impl Reader {
     }
 
     async fn open(&mut self) -> Result<Reply, QueryError> {
-        let limit = self.connection.admit()?;
+        // A watch that has started waits as long as its entity is unavailable.
+        let is_new = self.request.phase == Phase::Open;
+        let until = is_new.then(|| self.connection.admit().map(deadline)).transpose()?;
         let slot = self.connection.limits().watches.clone().try_acquire_owned();
         self.slot = Some(slot.map_err(|_| AskError::NodeBusy { open: MAX_WATCHES as u64 })?);
-        self.connect(self.request.clone(), Some(deadline(limit))).await
+        self.connect(self.request.clone(), until).await
     }
 
     async fn wait(&self) -> Result<Reply, QueryError> {

@@ -4,6 +4,7 @@ mod letters;
 mod positions;
 mod publishing;
 mod records;
+mod stalls;
 
 use std::cell::Cell;
 

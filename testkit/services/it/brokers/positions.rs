@@ -197,3 +197,30 @@ fn after_release(count: u64, names: &'static [&str], script: impl AsyncFn(World)
 fn second_source_of_a_topic_reads_it_from_the_start() {
     after_release(10, &["old", IN], async |world| assert_eq!(list(&world, "a").await.len(), 24));
 }
+
+#[test]
+fn topic_that_is_recreated_before_a_record_is_read_stops_the_source() {
+    passes(Sim::new(|node, _: &World| node.register(List)).nodes(1), 1, async |world: World| {
+        send(one_partition(&world), "a", 0..3);
+        world.upgrade(|node, world| node.register(List).source(json(world).start_at_end())).await;
+        caught_up(&world).await;
+        world.broker().create_topic(IN, 1);
+        send(&world, "a", 100..105);
+        assert_mentions(&stopped(&world).await, &["was recreated"]);
+        sources(&world).seek(IN, None, Seek::Earliest, false).await.unwrap();
+        assert_list(&world, "a", 100..105).await;
+    });
+}
+
+#[test]
+fn stopped_partition_whose_last_record_is_gone_moves_back_only_for_a_replay() {
+    on_one_node(async |world| {
+        after_ten(&world, || ()).await;
+        world.broker().truncate(IN, 0, 9);
+        stopped(&world).await;
+        send(&world, "a", [9]);
+        world.broker().remove(IN, 0, 9);
+        let moved = sources(&world).seek(IN, None, Seek::Earliest, false).await;
+        assert!(matches!(moved, Err(SourceError::WouldReplay { .. })), "{moved:?}");
+    });
+}

@@ -122,3 +122,17 @@ fn function_chooses_the_messages_and_no_event_passes_an_oversized_one() {
         assert_eq!(values(&published(&world, 5).await)[3..], ["xxxxx", "xx"]);
     });
 }
+
+#[test]
+fn two_publishers_on_one_topic_give_their_messages_different_ids() {
+    let sim = Sim::new(|node, world: &World| {
+        let audit = Publisher::<Pushed>::new(world.broker(), OUT, |_| Ok(Some(Message::json(&0)?)));
+        let audit = ProjectionSpec::new("audit", EventQuery::of::<List>(), audit);
+        node.register(List).project(publish::<List>(world.broker(), OUT)).project(audit)
+    });
+    passes(sim.nodes(1), 1, async |world: World| {
+        world.ask::<List, _>("a", Push(5)).await.unwrap();
+        let records = published(&world, 2).await;
+        assert_eq!(BTreeSet::from_iter(values(&records)), ["0", r#"{"number":5}"#].into());
+    });
+}

@@ -3,8 +3,11 @@
 
 use std::path::PathBuf;
 
-use super::{TOKEN, eventually, request, until};
-use crate::prelude::*;
+use futures_util::StreamExt;
+use orders::web::exchange_within;
+
+use super::{PATIENCE, TOKEN, eventually, request, until};
+use crate::{http::begin, prelude::*};
 
 const MIB: u64 = 1 << 20;
 
@@ -19,7 +22,8 @@ impl Pod {
         let groups = fs::read_to_string("/proc/self/cgroup").unwrap();
         let own = groups.lines().find_map(|line| line.split_once(":memory:"));
         let own = own.expect("the memory controller uses cgroups version 1").1;
-        let dir = format!("/sys/fs/cgroup/memory{own}/duractor-test-{}", std::process::id());
+        let test = std::thread::current().name().unwrap_or_default().replace(':', "-");
+        let dir = format!("/sys/fs/cgroup/memory{own}/duractor-{}-{test}", std::process::id());
         fs::create_dir(&dir).expect("the test may create a cgroup");
         Self { dir: dir.into(), containers: Vec::new() }
     }
@@ -113,4 +117,74 @@ async fn budget_follows_the_limit_and_the_other_processes_of_a_parent_cgroup() {
     assert_eq!(place().await, accepted);
     pod.set_limit(limit);
     until("the node rejects commands again", async || place().await == rejected).await;
+}
+
+#[tokio::test]
+#[ignore = "needs a memory cgroup; .ci/servers runs it"]
+async fn stalled_streams_and_idle_connections_neither_kill_a_node_nor_lock_others_out() {
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let address = free_addresses(1).unwrap()[0];
+    let (data, listen) = (format!("--data={}/data", dir.path().display()), address.to_string());
+    let mut pod = Pod::create();
+    pod.set_limit(512 * MIB);
+    let log = dir.path().join("log");
+    pod.run(&[env!("CARGO_BIN_EXE_orders"), "serve", &data, "--listen", &listen], &log);
+    until("the node listens", async || TcpStream::connect(address).await.is_ok()).await;
+    for target in ["POST /orders", "POST /api/order/1/Pay"] {
+        let huge = "content-type: application/json\r\ncontent-length: 10000000000\r\n";
+        assert_eq!(begin(address, target, huge).await.1, 413, "{target}");
+    }
+
+    let (pool, tenants) = (orders::web::pool(), ["a", "b", "c", "d"]);
+    let order =
+        json!({"customer": "ada", "lines": [{"sku": "tea", "quantity": 2, "unit_cents": 5}]});
+    let place = async |number: usize| {
+        loop {
+            let request = axum::http::Request::post(format!("http://{address}/orders"));
+            let request = request.header("content-type", "application/json");
+            let request =
+                request.header("x-tenant", tenants[number % 4]).body(order.to_string().into());
+            // A full server may close a pooled connection just as it is used again.
+            if let Ok((status, body)) = exchange_within(PATIENCE, &pool, request.unwrap()).await {
+                return assert_eq!(status, StatusCode::CREATED, "{body:?}");
+            }
+        }
+    };
+    let write = async |phase: &str, count: usize| {
+        let began = Instant::now();
+        futures_util::stream::iter(0..count).for_each_concurrent(64, &place).await;
+        println!("{phase}: {:.0} writes a second", count as f64 / began.elapsed().as_secs_f64());
+    };
+    write("alone", 20_000).await;
+
+    let mut clients = Vec::new();
+    let rude = async {
+        let stall = async |number: usize| {
+            let tenant = format!("x-tenant: {}\r\n", tenants[number / 250]);
+            begin(address, "GET /events?after=start", &tenant).await
+        };
+        clients.extend(
+            futures_util::stream::iter(0..1_000).map(stall).buffered(50).collect::<Vec<_>>().await,
+        );
+        for _ in 0..5_000 {
+            let idle = begin(address, "GET /alive", "").await;
+            assert_eq!(idle.1, 200);
+            clients.push(idle);
+        }
+    };
+    tokio::join!(write("while they arrive", 10_000), rude);
+    let open = |tenant: &[(TcpStream, u16)]| tenant.iter().filter(|it| it.1 == 200).count();
+    let open: Vec<_> = clients[..1_000].chunks(250).map(open).collect();
+    assert!(open.iter().all(|it| *it > 0) && clients.iter().all(|it| [200, 503].contains(&it.1)));
+    write("beside them", 10_000).await;
+
+    let node = &mut pod.containers[0].1;
+    let status = fs::read_to_string(format!("/proc/{}/status", node.id())).unwrap();
+    println!("streams: {open:?}, {:?}", status.lines().find(|it| it.starts_with("VmHWM")));
+    let log = || fs::read_to_string(&log).unwrap();
+    assert!(log().contains("at its limit of connections"), "{}", log());
+    let pid = node.id().to_string();
+    assert!(std::process::Command::new("kill").arg(pid).status().unwrap().success());
+    assert!(eventually("the node stops", async || node.try_wait().unwrap()).await.success());
+    assert!(!log().contains("grace period expired"), "{}", log());
 }

@@ -38,6 +38,9 @@ use crate::{
 
 /// The work after which a page ends, measured in bytes read.
 const PAGE_WORK: u64 = 256 << 10;
+/// The same for a reader's first page. It doubles with each full page, so that a consumer that
+/// stalls early has caused little work.
+const FIRST_PAGE_WORK: u64 = 4 << 10;
 /// The most work that is done on a thread that must not block.
 const INLINE_WORK: u64 = 64 << 10;
 /// The work that one lookup in the index counts for.
@@ -53,6 +56,7 @@ pub(crate) struct Follow {
     lookup: Lookup,
     /// All matches up to this position have been read.
     after: Position,
+    page_work: u64,
     /// The unread batches of the last lookup.
     window: Option<Window>,
     decoder: Decoder,
@@ -64,7 +68,17 @@ impl Follow {
         let lookup = Lookup::new(shard, &filter);
         let deleted = DeletedFilter::new(shard);
         let decoder = Decoder::new(None);
-        Self { files, shard, filter, lookup, after, window: None, decoder, deleted }
+        Self {
+            files,
+            shard,
+            filter,
+            lookup,
+            after,
+            page_work: FIRST_PAGE_WORK,
+            window: None,
+            decoder,
+            deleted,
+        }
     }
 
     /// Returns whether maintenance has been given a file to index since the last call.
@@ -81,7 +95,8 @@ impl Follow {
     ) -> Result<Option<Page>, ReadMiss> {
         let set = self.files.now();
         let (start, end) = (self.after, self.readable(&set, end));
-        let mut work = if access == ReadMode::Cached { INLINE_WORK } else { PAGE_WORK };
+        let most = if access == ReadMode::Cached { INLINE_WORK } else { PAGE_WORK };
+        let mut work = self.page_work.min(most);
         let mut records = Vec::new();
         while work > 0 && self.after < end {
             match self.step(&set, (end, access), &mut work) {
@@ -91,6 +106,7 @@ impl Follow {
                 Err(_) => break,
             }
         }
+        self.page_work = PAGE_WORK.min(self.page_work << u8::from(work == 0));
         Ok((self.after > start).then_some(Page { records, through: self.after }))
     }
 
@@ -176,6 +192,7 @@ impl Follow {
     /// Call this on a thread that may block.
     pub(crate) fn backlog(&mut self, end: Position) -> Result<Backlog, JournalError> {
         let mut backlog = Backlog::default();
+        self.page_work = PAGE_WORK;
         for _ in 0..BACKLOG_PAGES {
             let page = self.next(end, ReadMode::Blocking).map_err(ReadMiss::into_error)?;
             let Some(Page { records, .. }) = page else { return Ok(backlog) };

@@ -70,6 +70,8 @@ bugs! {
         StopSkipsArchive = "stop-skips-archive", plants backup::StopSkipsArchive;
         /// A source that reconnects continues one offset too far.
         RecordSkipped = "record-skipped", plants node::ReconnectSkipsRecord;
+        /// A source's checkpoint passes the records that are in flight.
+        CheckpointAhead = "checkpoint-ahead", plants node::CheckpointPassesRecords;
         /// An entity does not recognize a record that it has executed.
         RecordRepeated = "record-repeated", plants node::RecordRepeated;
         /// A release takes a snapshot although it has read past the fields of a newer one.

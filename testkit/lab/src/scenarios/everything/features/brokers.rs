@@ -2,6 +2,7 @@
 //!
 //! - Every history gets each record once and in order, because a restore or a promotion takes the
 //!   source's position back with the diaries. The swarm's checks wait for that.
+//! - The position never passes a record that is still in flight, which some are for seconds.
 //! - Every entry is published, and the first copies are in order.
 
 use duractor::{
@@ -15,9 +16,39 @@ use super::super::{
     prelude::*,
 };
 
-pub(crate) struct Brokers(pub(super) SimBroker);
+/// The key of the records that take a while.
+const SLOW: &str = "slow";
+
+pub(crate) struct Brokers(pub(super) SimBroker, pub(super) Turnstile);
+
+/// An entity that takes two seconds for a record, and then notes its partition and offset.
+#[derive(Clone, Default)]
+pub(super) struct Turnstile(Arc<Mutex<BTreeSet<(u32, u64)>>>);
+
+#[derive(Event)]
+pub(super) struct Passed;
+
+#[entity(kind = "turnstile")]
+impl Turnstile {
+    fn apply(_: &mut (), _: &Passed) {}
+
+    async fn delay() -> bool {
+        wait(2_000).await;
+        true
+    }
+
+    #[command]
+    fn pass(&self, place: (u32, u64), #[lookup(delay)] _waited: bool) -> Effect<Self, ()> {
+        self.0.lock().insert(place);
+        Self::persist(Passed).no_reply()
+    }
+}
 
 fn route(record: &Record) -> Result<Option<Route>, BoxError> {
+    if record.key_text()? == SLOW {
+        let place = (record.partition, record.offset);
+        return Ok(Some(Route::to::<Turnstile, _>(SLOW, Pass { place })?));
+    }
     let diary: usize = record.key_text()?.parse()?;
     let number = serde_json::from_slice(record.value.as_deref().unwrap_or_default())?;
     let (key, add) = ((diary % DIARIES).to_string(), Add(Entry::Consumed(number)));
@@ -30,6 +61,27 @@ fn route(record: &Record) -> Result<Option<Route>, BoxError> {
 }
 
 impl Brokers {
+    /// Keeps one slow record in flight, and compares the source's position with it.
+    async fn check_positions(&self, swarm: &Swarm, mut client: Client<'_>) -> Checked {
+        while client.pause(20).await {
+            let (partition, offset) = self.0.send("in", SLOW, "");
+            let has_passed = || self.1.0.lock().contains(&(partition, offset));
+            while !has_passed() && !swarm.is_ending() {
+                wait(250).await;
+                let status = async |node: &Node| node.sources().status("in").await;
+                let partitions =
+                    swarm.primary().ask(status).await.into_iter().flat_map(|it| it.partitions);
+                let mut own = partitions.filter(|it| it.partition == partition);
+                if own.any(|it| it.position > offset) && !has_passed() {
+                    return violated(format!(
+                        "A: the source has passed offset {offset}, which is in flight"
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Returns a diary's published entries without the repeated ones.
     fn published(&self, diary: usize) -> Vec<Entry> {
         let (key, mut seen) = (diary.to_string(), BTreeSet::new());
@@ -49,11 +101,13 @@ impl Feature for Brokers {
             both.map(message).transpose()
         });
         let publisher = ProjectionSpec::new("published", entities::query::<0>(), publisher);
+        let builder = builder.register(self.1.clone());
         builder.source(Source::new(self.0.clone(), "in", route).readers(2)).project(publisher)
     }
 
-    fn work<'a>(&'a self, swarm: &'a Swarm, rng: Rng) -> Step<'a> {
-        Box::pin(async move {
+    fn work<'a>(&'a self, swarm: &'a Swarm, mut rng: Rng) -> Step<'a> {
+        let positions = self.check_positions(swarm, Client::new(swarm, Rng::new(rng.next_u64())));
+        let records = async move {
             let mut client = Client::new(swarm, rng);
             self.0.set_fault_rate(0.05);
             while client.pause(2).await {
@@ -69,7 +123,8 @@ impl Feature for Brokers {
             }
             self.0.set_fault_rate(0.0);
             Ok(())
-        })
+        };
+        Box::pin(async { futures_util::future::try_join(records, positions).await.map(drop) })
     }
 
     fn check<'a>(&'a self, swarm: &'a Swarm, _: Rng) -> Step<'a> {

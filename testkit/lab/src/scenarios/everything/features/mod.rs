@@ -54,7 +54,9 @@ pub(crate) fn create(name: Name, run: &Arc<Run>, rng: &mut Rng) -> Arc<dyn Featu
         Name::Encryption => Arc::new(encryption::Encryption::new(run, rng)),
         Name::Tier => Arc::new(tier::Tier::new(run, rng)),
         Name::Nodes => Arc::new(nodes::Nodes),
-        Name::Brokers => Arc::new(brokers::Brokers(SimBroker::new(rng.next_u64()))),
+        Name::Brokers => {
+            Arc::new(brokers::Brokers(SimBroker::new(rng.next_u64()), Default::default()))
+        }
         Name::Witness => Arc::new(witness::Witness::new(run, rng)),
     }
 }
