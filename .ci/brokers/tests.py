@@ -22,4 +22,4 @@ def bench(name: str, *arguments: str) -> int:
 
 if sys.argv[1:2] == ["bench"]:
     sys.exit(bench(*sys.argv[2:]))
-unittest.main(verbosity=2)
+unittest.main(verbosity=2, warnings="ignore")

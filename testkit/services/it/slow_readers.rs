@@ -9,7 +9,6 @@ use futures_util::{Stream, StreamExt, TryStreamExt};
 
 use crate::common::*;
 
-/// The budget of a node whose memory limit is unknown.
 const BUDGET: usize = 64 << 20;
 
 struct Album;
@@ -34,7 +33,9 @@ impl Album {
 }
 
 fn sim(nodes: u32) -> Sim {
-    Sim::new(|node, _: &World| node.register(Album)).nodes(nodes).shards(4)
+    Sim::new(|node, _: &World| node.register(Album).memory_limit(8 * BUDGET as u64))
+        .nodes(nodes)
+        .shards(4)
 }
 
 async fn fill(node: &Node, albums: usize, photos: u64, bytes: usize) {
@@ -51,7 +52,7 @@ fn held(node: &Node) -> usize {
 }
 
 /// A consumer that checks that each album's events arrive once and in order.
-struct Consumer<S>(S, BTreeMap<EntityId, u64>);
+struct Consumer<S>(S, BTreeMap<duractor::EntityId, u64>);
 
 impl<S: Stream<Item = Result<Change<Added>, QueryError>> + Unpin> Consumer<S> {
     /// Takes up to `most` events, and returns how many it has taken in all.

@@ -10,7 +10,7 @@ use rdkafka::{
 };
 
 use super::{
-    client::{self, Detached, Factory, Observer, TIMEOUT, WITH_TOPIC_IDS},
+    client::{self, Detached, Factory, Observer, TIMEOUT, WITH_TOPIC_IDS, classify},
     topics::Topics,
 };
 
@@ -109,7 +109,14 @@ impl Cluster {
         partition: u32,
     ) -> Result<(u64, u64), BrokerError> {
         let offsets = self.request(of, move |client, topic| {
-            let (first, end) = client.fetch_watermarks(topic, partition as i32, TIMEOUT)?;
+            let fetch = || client.fetch_watermarks(topic, partition as i32, TIMEOUT);
+            let (first, end) = fetch().or_else(|error| match classify(&error, topic) {
+                // The client looks for the partition only in its cache.
+                BrokerError::NotFound(_) => {
+                    client.fetch_metadata(Some(topic), TIMEOUT).and_then(|_| fetch())
+                }
+                _ => Err(error),
+            })?;
             let known = u64::try_from(first).ok().zip(u64::try_from(end).ok());
             known.ok_or(KafkaError::MetadataFetch(Code::OffsetNotAvailable))
         });

@@ -22,8 +22,8 @@ pub(super) struct Streams(Mutex<BTreeMap<String, Known>>);
 
 #[derive(Default)]
 struct Known {
-    /// When the stream was last seen empty, and its end then.
-    empty: Option<(SystemTime, u64)>,
+    /// Two earlier ends of a mirror with their times, which are half its age limit apart.
+    ends: Option<[(SystemTime, u64); 2]>,
     /// The stream is read without a consumer until this time.
     direct_until: Option<Instant>,
 }
@@ -89,21 +89,23 @@ impl Streams {
 
     /// Returns the lowest offset that a mirror's limits cannot have removed.
     ///
-    /// A mirror skips the offsets of the messages that it does not copy. If it is empty, that
-    /// raises its first offset as retention does.
+    /// A mirror skips the offsets of the messages that it does not copy, which raises its first
+    /// offset as retention does. A message that came after a recent end cannot have expired yet.
     #[allow(clippy::disallowed_methods, reason = "a real broker is never simulated")]
     fn first_of_mirror(&self, Info { config, state, created, .. }: &Info, largest: usize) -> u64 {
         let (now, created) = (SystemTime::now(), SystemTime::from(*created));
         let end = state.last_sequence + 1;
-        let (since, first) = self.with(&config.name, |known| {
-            let old = known.empty.filter(|it| it.0 >= created && it.1 <= end);
-            known.empty = (state.messages == 0).then_some((now, end)).or(old);
-            known.empty.unwrap_or((created, 1))
+        let ends = self.with(&config.name, |known| {
+            let old = known.ends.filter(|[_, newer]| newer.0 >= created && newer.1 <= end);
+            let [older, newer] = old.unwrap_or([(created, 1); 2]);
+            let is_due = !config.max_age.is_zero() && now >= newer.0 + config.max_age / 2;
+            *known.ends.insert(if is_due { [newer, (now, end)] } else { [older, newer] })
         });
         let is_below = |used: u64, limit: i64| limit <= 0 || used < limit as u64;
-        let has_kept_all = is_below(state.messages, config.max_messages)
-            && is_below(state.bytes + 2 * largest as u64, config.max_bytes)
-            && (config.max_age.is_zero() || now < since + config.max_age);
-        if has_kept_all { first.min(state.first_sequence) } else { state.first_sequence }
+        let has_room = is_below(state.messages, config.max_messages)
+            && is_below(state.bytes + 2 * largest as u64, config.max_bytes);
+        let is_recent = |time| config.max_age.is_zero() || now < time + config.max_age;
+        let kept = ends.into_iter().filter(|it| has_room && is_recent(it.0));
+        kept.map(|it| it.1).fold(state.first_sequence, u64::min)
     }
 }

@@ -217,6 +217,10 @@ impl Reader<'_> {
         let mut chunks =
             source.broker.read(&source.topic, self.partition, cursor.next).ready_chunks(CHUNK);
         loop {
+            // The broker's last error is not why the reader waits here.
+            if !self.window.lock().has_room() || self.node.shared.memory.is_full() {
+                self.update(|read| read.error = None);
+            }
             until(&self.completed, || self.window.lock().has_room().then_some(())).await;
             // No limit applies to a record once it is sent.
             while self.node.shared.memory.is_full() {

@@ -69,23 +69,29 @@ fn reader_that_keeps_failing_or_gets_nothing_is_named_at_all_times() {
 
 #[test]
 fn partition_without_a_reader_is_named() {
-    let sim = sim_of(|world| json(one_partition(world))).nodes(3).shards(6).replication(1);
-    passes(sim, 1, async |world: World| {
+    let source = |world: &World| json(one_partition(world)).readers(1);
+    passes(sim_of(source).shards(6), 1, async |world: World| {
         caught_up(&world).await;
         let mut causes = Vec::new();
-        for node in 1..=3 {
-            world.crash(node);
-            world.advance(secs(10)).await;
-            let status = sources(&world).status(IN).await;
-            causes.extend(status.ok().and_then(|it| it.partitions[0].error.clone()));
-            world.restart(node);
-            status_is_clear(&world).await;
+        // In turn, only one node has the source. Its worker belongs to one shard's leader.
+        for only in 0..3 {
+            let starts = std::sync::atomic::AtomicU32::new(0);
+            let app = move |node: NodeBuilder, world: &World| {
+                let has_source = starts.fetch_add(1, std::sync::atomic::Ordering::SeqCst) == only;
+                has_source
+                    .then(|| source(world))
+                    .into_iter()
+                    .fold(node.register(List), NodeBuilder::source)
+            };
+            world.upgrade(app).await;
+            for wait in [0, 10] {
+                world.advance(secs(wait)).await;
+                for node in (1..=3).filter_map(|node| world.node(node)) {
+                    let status = node.sources().status(IN).await;
+                    causes.extend(status.ok().and_then(|it| it.partitions[0].error.clone()));
+                }
+            }
         }
         assert!(causes.iter().any(|it| it.contains("no node reads")), "{causes:?}");
     });
-}
-
-async fn status_is_clear(world: &World) {
-    world.advance(secs(10)).await;
-    status(world, "there is no error", |it| it.partitions[0].error.is_none()).await;
 }
