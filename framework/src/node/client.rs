@@ -54,6 +54,7 @@ use crate::{
     },
     support::{
         load_shedder::{LoadShedder, Owner},
+        stream_budget::StreamBudget,
         task::deadline,
     },
 };
@@ -140,7 +141,7 @@ struct Inner {
     env: Env,
     stores: Arc<Stores>,
     watches: Limits,
-    streams: Arc<crate::support::stream_budget::StreamBudget>,
+    streams: Arc<StreamBudget>,
     tracer: OnceLock<Arc<dyn Tracer>>,
 }
 

@@ -37,7 +37,7 @@ pub enum NodeError {
         kind: &'static str,
     },
     /// Two singletons, schedules or projections have the same name.
-    #[error("the singleton {name:?} was added twice")]
+    #[error("two singletons, schedules or projections are named {name:?}; give one another name")]
     DuplicateSingleton {
         /// The duplicated name.
         name: String,

@@ -251,6 +251,7 @@ async fn server(
     let routes = Router::new()
         .route("/endless", get(async move || endless()))
         .route("/quiet", get(async move || quiet()))
+        .route("/events", get(async move || ([("content-type", "text/event-stream")], quiet())))
         .route("/upload", post(async |_: Bytes| ()));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (address, head) = (listener.local_addr().unwrap(), Duration::from_secs(3_600));
@@ -289,10 +290,15 @@ async fn idle_and_stalled_clients_give_way_and_busy_ones_cause_a_refusal() {
 }
 
 #[tokio::test]
-async fn client_that_does_not_read_does_not_keep_the_server_from_stopping() {
+async fn streams_and_stalled_clients_do_not_keep_the_server_from_stopping() {
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let (server, address) = server(8, async { _ = stopped.await }).await;
+    let mut half_sent = TcpStream::connect(address).await.unwrap();
+    half_sent.write_all(b"GET /upload").await.unwrap();
     let _stalled = begin(address, "GET /endless", "").await;
+    let _streaming = begin(address, "GET /events", "").await;
+    let _uploading =
+        begin(address, "POST /upload", "content-length: 9\r\nexpect: 100-continue\r\n").await;
     drop(stop);
     timeout(Duration::from_secs(60), server).await.expect("the server should stop").unwrap();
 }

@@ -138,6 +138,11 @@ impl Slot {
         During(self.entry.clone(), phase)
     }
 
+    /// Returns whether the connection has waited this long for its client.
+    pub(super) fn has_waited(&self, time: Duration) -> bool {
+        self.entry.evictable_since(Evict::Waiting).is_some_and(|since| since.elapsed() >= time)
+    }
+
     /// Waits until the connection must be closed.
     pub(super) async fn evicted(&self) {
         self.entry.evicted.notified().await;

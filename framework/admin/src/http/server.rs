@@ -8,7 +8,7 @@ use std::{pin::pin, sync::Arc, time::Duration};
 use axum::{
     BoxError, Router,
     body::{Body, HttpBody},
-    http::Request,
+    http::{Request, Response, header},
     serve::Listener,
 };
 use duractor_journal::wait::spawn;
@@ -32,7 +32,7 @@ use tokio::{
 
 use super::{
     connections::{Connections, During, Evict, GRACE, Phase, Slot},
-    socket::{Socket, Stop},
+    socket::{STALL_TIME_AT_STOP, Socket, Stop},
     tls::{ClientName, ServerTls},
 };
 
@@ -68,7 +68,8 @@ impl Default for Bounds {
 
 /// Serves connections until `stop` completes, then finishes the requests in flight.
 ///
-/// A client that has stopped reading is disconnected after 5 minutes, or 1 second after `stop`.
+/// Server-sent events end at `stop`. A client that has stopped reading is disconnected after 5
+/// minutes. After `stop`, one that does not send or read is disconnected within 2 seconds.
 pub async fn serve(
     listener: TcpListener,
     routes: Router,
@@ -195,7 +196,7 @@ impl Connection {
     async fn serve_http(self, stream: Box<dyn Stream>, name: Option<ClientName>) {
         let Self { routes, slot, head, stop } = self;
         let routes = TowerToHyperService::new(routes);
-        let service = service_fn(move |mut request: Request<Incoming>| {
+        let service = service_fn(|mut request: Request<Incoming>| {
             request.extensions_mut().insert(slot.clone());
             name.clone().map(|name| request.extensions_mut().insert(name));
             let serving = slot.enter(Phase::Serving);
@@ -203,7 +204,8 @@ impl Connection {
                 true => Body::empty(),
                 false => holding(Body::new(body), slot.enter(Phase::Blocked)),
             });
-            routes.call(request).map_ok(|response| response.map(|body| holding(body, serving)))
+            let stop = stop.clone();
+            routes.call(request).map_ok(|it| ending(it, stop).map(|body| holding(body, serving)))
         });
         let mut http = Builder::new(TokioExecutor::new()).http1_only();
         http.http1().timer(TokioTimer::new()).header_read_timeout(head).max_buf_size(BUFFER_BYTES);
@@ -212,10 +214,21 @@ impl Connection {
         tokio::select! {
             biased;
             _ = connection.as_mut() => return,
-            () = stop => connection.as_mut().graceful_shutdown(),
+            () = stop.clone() => connection.as_mut().graceful_shutdown(),
         }
-        let _ = connection.await;
+        while timeout(STALL_TIME_AT_STOP, connection.as_mut()).await.is_err()
+            && !slot.has_waited(STALL_TIME_AT_STOP)
+        {}
     }
+}
+
+/// Makes a stream of server-sent events end at `stop`. Its client then resumes it elsewhere.
+fn ending(response: Response<Body>, stop: Stop) -> Response<Body> {
+    let media_type = response.headers().get(header::CONTENT_TYPE);
+    if !media_type.is_some_and(|it| it.as_bytes().starts_with(b"text/event-stream")) {
+        return response;
+    }
+    response.map(|body| Body::from_stream(body.into_data_stream().take_until(stop)))
 }
 
 /// Returns the same body, which keeps a guard until it is dropped.

@@ -22,7 +22,7 @@ use super::connections::{During, Phase, Slot};
 
 /// How long a client may read nothing, and how long once the server stops.
 const STALL_TIME: Duration = Duration::from_secs(300);
-const STALL_TIME_AT_STOP: Duration = Duration::from_secs(1);
+pub(super) const STALL_TIME_AT_STOP: Duration = Duration::from_secs(1);
 
 pub(super) type Stop = Shared<BoxFuture<'static, ()>>;
 

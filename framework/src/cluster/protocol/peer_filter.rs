@@ -454,7 +454,7 @@ mod tests {
 }
 
 #[cfg(test)]
-mod tests {
+mod runtime_tests {
     use tokio::{runtime::Builder, sync::mpsc};
 
     use super::*;

@@ -50,6 +50,12 @@ pub struct Layout {
 }
 
 impl Layout {
+    /// Returns the names of the fields that were added after a version.
+    pub(crate) fn lacked_by(&self, version: u16) -> Vec<&'static str> {
+        let fields = self.fields.iter().flat_map(|Fields(_, fields)| fields);
+        fields.filter(|field| field.since > version).map(|field| field.name).collect()
+    }
+
     /// Returns the shape of each version.
     pub(crate) fn shapes(&self) -> impl Iterator<Item = (u16, Shape)> {
         let versions = self.versions.clone();

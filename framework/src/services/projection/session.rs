@@ -2,7 +2,10 @@
 //! becomes durable.
 
 use std::{
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{
+        Arc,
+        atomic::Ordering::{Relaxed, SeqCst},
+    },
     time::Duration,
 };
 
@@ -90,7 +93,7 @@ impl<'a> Session<'a> {
         handled: &'a Mutex<Handled>,
         (resets, map): (u32, ShardMap),
     ) -> Result<Self, BoxError> {
-        worker.resets.store(resets, std::sync::atomic::Ordering::SeqCst);
+        worker.resets.store(resets, SeqCst);
         let names = Names::new(&plan.reader, worker.lineage(), resets, own_node(shared));
         Ignored { shared, plan, worker, names: &names }.repair().await?;
         let (at, is_exact) = resume(shared, (plan, worker), &names.own, resets).await?;

@@ -104,7 +104,9 @@ impl Planted {
             Self::KeyPerAttempt => (&[Activities], "snapshots_removed"),
             Self::StepRepeated => (&[Name::Workflows], "snapshots_removed"),
             Self::ActorAskedAgain => (&[Name::Actors], "snapshots_removed"),
-            Self::RecordSkipped | Self::RecordRepeated => (&[Name::Brokers], "snapshots_removed"),
+            Self::RecordSkipped | Self::RecordRepeated | Self::CheckpointAhead => {
+                (&[Name::Brokers], "snapshots_removed")
+            }
             Self::IgnoredFieldsSnapshotted | Self::ChangedApplyUnnoticed => {
                 (&[Name::Releases], "snapshots_removed")
             }
@@ -135,6 +137,9 @@ impl Planted {
         }
         if matches!(self, Self::RecordSkipped | Self::RecordRepeated) {
             (plan.sizes, plan.fault_rate, plan.loads_ms) = (&[3], 0.1, vec![4_000]);
+        }
+        if self == Self::CheckpointAhead {
+            plan.loads_ms = vec![4_000];
         }
         if self == Self::PauseOutlastsLapse {
             // Any change of the owner would end the pause.

@@ -7,6 +7,7 @@
 
 use duractor::{
     broker::{Message, Publisher, Record, Route, Source},
+    entity,
     projection::ProjectionSpec,
 };
 use duractor_testkit::sim::SimBroker;
