@@ -63,6 +63,8 @@
 //! | handle an entity's own error | [`CommandError`] | |
 //! | decide whether to retry a failed command | [`AskError::commit_status`], [`AskError::is_transient`] | |
 //! | attach a correlation id or a trace context | [`Metadata`], [`Tracer`](entities::Tracer) | [`entities`] |
+//! | reply with another entity's answer | [`Effect::ask`] | [`entities`] |
+//! | keep state that is never stored | [`Context::unstored`] | |
 //! | change several entities atomically | [`Node::transaction`] | [`transaction`] |
 //! | keep the entities of different customers apart | [`Node::tenant`] | [`tenant`] |
 //! | check that simulation tests reach a rare code path | [`sometimes!`] | |
@@ -76,6 +78,7 @@
 //! | write a long process as an async function | [`NodeBuilder::workflow`] | [`workflow`] |
 //! | keep values by key, without events | [`Store`](store::Store) | [`store`] |
 //! | follow one entity as it changes | [`EntityRef::watch`] | [`watch`] |
+//! | stream values that are never stored | [`Subscription`](watch::Subscription) | [`watch`] |
 //! | list entities, or read stored events and past states | [`Node::keys`], [`EventQuery`](query::EventQuery) | [`query`] |
 //! | build a read model | [`NodeBuilder::projection`] | [`projection`] |
 //! | read commands from a broker, or publish events to one | [`NodeBuilder::source`] | [`broker`] |
@@ -195,6 +198,7 @@ pub mod entities {
     pub use crate::__commands as commands;
     pub use crate::{
         entity::{
+            answer::Answered,
             caller::{Recipient, TryAsk},
             context::SideEffectContext,
             delivery_outcome::{DeliveryError, Outcome},

@@ -81,6 +81,11 @@ pub async fn recover(node: &Node, id: &EntityId) -> Result<(), AskError> {
     system_commands::inspect_system_state(&kind, id, |_| ()).await
 }
 
+/// Ends an attempt's live output, so that its next value begins that of another attempt.
+pub fn restart_output(attempt: &crate::activity::Attempt) {
+    attempt.output.restart();
+}
+
 /// Configures a node for inspection only: its entities do no background work.
 pub fn quiet(builder: NodeBuilder) -> NodeBuilder {
     builder.quiet()
@@ -168,7 +173,7 @@ pub struct Decided<E: EventSourced> {
     /// The events to persist.
     pub events: Vec<E::Event>,
     /// The reply as the journal stores it, or `None` if the command is stashed. It is empty if the
-    /// command waits for a call or a lookup, whose result only a node can provide.
+    /// command waits or uses unstored state, so that only a node can provide it.
     pub reply: Option<Bytes>,
     /// Whether the effect changes deliveries or reminders or deletes the entity, which is written
     /// as framework events.
@@ -198,6 +203,9 @@ pub fn decide<E: Handle<C>, C: Command>(
     let writes = !effect.events.is_empty() || effect.requests.iter().any(writes);
     let events = effect.events.into_typed::<E::Event>();
     let reply = match reply_result {
+        _ if context.unstored.is_used() => {
+            return Ok(Decided { events, reply: Some(Bytes::new()), follow_ups, writes: false });
+        }
         ReplySource::Ready(reply) => reply,
         ReplySource::From(reply) => {
             let mut after = decode_state::<E>(&encode_state::<E>(state)?)?;

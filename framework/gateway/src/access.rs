@@ -21,6 +21,8 @@ pub enum Operation {
     Status,
     /// Reads a workflow's progress.
     Progress,
+    /// Streams the live output.
+    Live,
 }
 
 impl Operation {
@@ -32,6 +34,7 @@ impl Operation {
             Self::State => "state",
             Self::Status => "status",
             Self::Progress => "progress",
+            Self::Live => "live",
         }
     }
 
@@ -39,7 +42,7 @@ impl Operation {
     /// otherwise `POST`.
     #[must_use]
     pub fn is_read(self) -> bool {
-        matches!(self, Self::Events | Self::State | Self::Status | Self::Progress)
+        !matches!(self, Self::Command(_))
     }
 }
 
@@ -50,7 +53,8 @@ pub struct Access {
     /// that the application's middleware has added.
     pub caller: Parts,
     /// The tenant that the caller **claims**. It is the default tenant unless
-    /// [`Gateway::tenants`](crate::Gateway::tenants) was called.
+    /// [`Gateway::tenants`](crate::Gateway::tenants) or
+    /// [`Gateway::tenant_from`](crate::Gateway::tenant_from) was called.
     pub tenant: Tenant,
     /// The kind of the entity or workflow.
     pub kind: &'static str,
@@ -65,7 +69,8 @@ pub struct Access {
 impl Access {
     /// Returns the request's command, if it is a valid `C`. This is the value that the entity
     /// receives if the request is allowed. For a workflow, `C` is a
-    /// [`Start`](duractor::workflow::Start) or a [`Signal`](duractor::workflow::Signal).
+    /// [`Start`](duractor::workflow::Start) or a [`Signal`](duractor::workflow::Signal). For
+    /// [`Gateway::command_from`](crate::Gateway::command_from), it is the type of the body.
     #[must_use]
     pub fn command<C: Command>(&self) -> Option<C> {
         let input = self.input.as_ref().filter(|input| input.ty == TypeId::of::<C>())?;

@@ -6,9 +6,10 @@ use duractor::{
     AskError, Command, EntityRef, EventSourced, Handle, Node, RequestId,
     client::{Client, ClientRef},
     entities::Metadata,
+    projection::ConsistencyToken,
     query::{Change, PastState},
     tenant::Tenant,
-    watch::Watch,
+    watch::{Source, Watch},
     workflow::{Progress, Run, Workflow, WorkflowError},
 };
 
@@ -78,18 +79,26 @@ impl<E: EventSourced> Entity<E> {
         command: C,
         request_id: Option<RequestId>,
         metadata: Metadata,
-        timeout: Duration,
-    ) -> Result<C::Reply, AskError>
+        (timeout, wants_token): (Duration, bool),
+    ) -> Result<(C::Reply, Option<ConsistencyToken>), AskError>
     where
         E: Handle<C>,
     {
         either!(self, entity => {
             let ask = entity.ask(command).metadata(metadata).timeout(timeout);
-            match request_id {
-                Some(id) => ask.request_id(id).await,
-                None => ask.await,
+            let ask = match request_id {
+                Some(id) => ask.request_id(id),
+                None => ask,
+            };
+            match wants_token {
+                true => ask.with_token().await.map(|(reply, token)| (reply, Some(token))),
+                false => ask.await.map(|reply| (reply, None)),
             }
         })
+    }
+
+    pub(crate) fn source(&self) -> Source {
+        either!(self, entity => entity.into())
     }
 
     pub(crate) fn watch(&self) -> Watch<Change<E::Event>> {

@@ -11,7 +11,7 @@ use axum::{
 };
 use duractor::{
     AskError, Command, CommitStatus, EventSourced, Handle, RequestId, codec::JsonForm,
-    entities::Metadata, tenant::Tenant,
+    entities::Metadata, projection::ConsistencyToken, tenant::Tenant,
 };
 use futures_util::future::{BoxFuture, Shared};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -52,6 +52,7 @@ pub(crate) struct Context {
     /// The application's way to identify a caller, if it has one.
     pub(crate) identify: Option<Box<Identify>>,
     pub(crate) has_safe_integers: bool,
+    pub(crate) has_tokens: bool,
 }
 
 impl Context {
@@ -85,12 +86,17 @@ impl Call {
         entity.map_err(|error| Problem::of_command(error, false))
     }
 
-    /// Sends the command in the body, which has this form, and returns its reply.
+    /// Parses the body, which has this form.
+    pub(crate) fn parse<C: Command>(&self, form: &JsonForm) -> Result<C, Problem> {
+        Ok(form.parse_command(&self.body, self.context.limits.depth)?)
+    }
+
+    /// Sends the request's command. Returns its reply, with a token if that is wanted.
     pub(crate) async fn ask<E: Handle<C>, C: Command>(
         &self,
-        form: &JsonForm,
-    ) -> Result<C::Reply, Problem> {
-        let command = form.parse_command::<C>(&self.body, self.context.limits.depth)?;
+        command: C,
+        wants_token: bool,
+    ) -> Result<(C::Reply, Option<ConsistencyToken>), Problem> {
         let entity = self.entity::<E>()?;
         let has_key = self.request_id.is_some();
         if has_key && entity.ignores_request_ids() {
@@ -105,7 +111,7 @@ impl Call {
             is_inferred = identify.is_none() && !caller.is_empty();
             metadata = metadata.with_request_digest(&identity(C::NAME, &caller, &self.body));
         }
-        entity.ask(command, id, metadata, timeout).await.map_err(|error| {
+        entity.ask(command, id, metadata, (timeout, wants_token)).await.map_err(|error| {
             match (&error, error.commit_status()) {
                 (AskError::RequestIdReused(_), CommitStatus::None) if is_inferred => {
                     Problem::reused_or_retried()

@@ -2,9 +2,13 @@
 
 use std::{any::TypeId, collections::BTreeMap, future::pending, sync::Arc};
 
-use axum::{Router, http::request::Parts};
+use axum::{
+    Router,
+    http::request::Parts,
+    response::{AppendHeaders, IntoResponse},
+};
 use duractor::{
-    AskError, Command, EventSourced, Handle,
+    AskError, Command, Event, EventSourced, Handle,
     codec::{JsonForm, JsonSchemas},
     entities::{CommandSet, Metadata},
     tenant::Tenant,
@@ -22,7 +26,7 @@ use crate::{
     limits::Limits,
     openapi,
     problem::Problem,
-    server::{Hook, Server},
+    server::{Hook, Server, Tenants},
     slots::StreamSlots,
     stream, workflow,
 };
@@ -70,7 +74,8 @@ pub struct Gateway {
     hook: Box<Hook>,
     limits: Limits,
     identify: Option<Box<Identify>>,
-    has_tenants: bool,
+    tenants: Tenants,
+    has_tokens: bool,
     has_safe_integers: bool,
     info: Value,
     shutdown: BoxFuture<'static, ()>,
@@ -95,7 +100,8 @@ impl Gateway {
             hook: Box::new(move |access| authorize(access).boxed()),
             limits: Limits::default(),
             identify: None,
-            has_tenants: false,
+            tenants: Tenants::None,
+            has_tokens: false,
             has_safe_integers: false,
             info: json!({ "title": "Duractor gateway", "version": "1" }),
             shutdown: pending().boxed(),
@@ -106,9 +112,26 @@ impl Gateway {
     }
 
     /// Exposes a command as `POST /{kind}/{key}/{name}`. The response is its reply.
-    pub fn command<E: Handle<C>, C: Command>(mut self) -> Self {
-        let endpoint = command::<E, C>(&mut self.schemas);
+    pub fn command<E: Handle<C>, C: Command>(self) -> Self {
+        self.command_from::<E, C, C>(|command, _| Ok(command))
+    }
+
+    /// Exposes the command `C` like [`command`](Self::command), but with the body `B`. `build` makes
+    /// the command from that body and the hook's metadata, so it can add what callers must not
+    /// choose, such as their own name. Any command type serves as `B`; its name and reply are unused.
+    pub fn command_from<E: Handle<C>, C: Command, B: Command>(
+        mut self,
+        build: impl Fn(B, &Metadata) -> Result<C, Denied> + Send + Sync + 'static,
+    ) -> Self {
+        let endpoint = command::<E, C, B>(&mut self.schemas, build);
         self.expose::<E>(Operation::Command(C::NAME), endpoint)
+    }
+
+    /// Exposes a kind's [live output](duractor::watch::Subscription) of the type `V` as server-sent
+    /// events, at `GET /{kind}/{key}/live`.
+    pub fn live<E: EventSourced, V: Event>(mut self) -> Self {
+        let endpoint = stream::live::<E, V>(&mut self.schemas);
+        self.expose::<E>(Operation::Live, endpoint.ok_or(NO_SHAPE))
     }
 
     /// Exposes all events of a kind as server-sent events, at `GET /{kind}/{key}/events`.
@@ -157,7 +180,7 @@ impl Gateway {
     /// A request waits for at most [`Limits::timeout`]. To wait longer, repeat it with the same
     /// `Idempotency-Key`.
     pub fn update<W: Workflow, S: Command>(mut self) -> Self {
-        let endpoint = command::<Run<W>, Update<S>>(&mut self.schemas);
+        let endpoint = command::<Run<W>, Update<S>, _>(&mut self.schemas, |update, _| Ok(update));
         let operation = Operation::Command(S::NAME);
         self.expose::<Run<W>>(operation, endpoint.map(|it| Endpoint { operation, ..it }))
     }
@@ -165,7 +188,23 @@ impl Gateway {
     /// Lets callers name a tenant in the header `X-Tenant`, which is otherwise rejected. The hook
     /// must then check [`Access::tenant`] against the caller's credentials.
     pub fn tenants(self) -> Self {
-        Self { has_tenants: true, ..self }
+        Self { tenants: Tenants::Header, ..self }
+    }
+
+    /// Takes the tenant from elsewhere in a request, such as its host, a cookie or its query. A
+    /// browser's `EventSource` cannot send `X-Tenant`, and that header is then ignored. Unless `find`
+    /// has authenticated the caller, the hook must check [`Access::tenant`].
+    pub fn tenant_from(
+        self,
+        find: impl Fn(&Parts) -> Result<Tenant, Denied> + Send + Sync + 'static,
+    ) -> Self {
+        Self { tenants: Tenants::Function(Box::new(find)), ..self }
+    }
+
+    /// Adds the header `Consistency-Token` to the response to each command, signal and update. See
+    /// [`Ask::with_token`](duractor::entities::Ask::with_token), which costs one more request.
+    pub fn consistency_tokens(self) -> Self {
+        Self { has_tokens: true, ..self }
     }
 
     /// Sets how a caller is identified, given its request and the metadata from the hook. Only the
@@ -220,9 +259,12 @@ impl Gateway {
     /// Fails if an operation is listed twice, its kind is not registered on the node, one of its
     /// types has no shape, or its command is not in the entity's `Commands`.
     pub fn into_router(self) -> Result<Router, ExposeError> {
-        let Self { backend, hook, limits, identify, has_tenants, has_safe_integers, .. } = self;
+        let Self {
+            backend, hook, limits, identify, tenants, has_tokens, has_safe_integers, ..
+        } = self;
         self.error.map_or(Ok(()), Err)?;
-        let mut document = openapi::document(self.info, &self.endpoints, self.schemas, has_tenants);
+        let headers = (matches!(tenants, Tenants::Header), has_tokens);
+        let mut document = openapi::document(self.info, &self.endpoints, self.schemas, headers);
         if has_safe_integers {
             integers::describe(&mut document);
         }
@@ -232,9 +274,16 @@ impl Gateway {
         }
         let watches = StreamSlots::new(limits.watches);
         let shutdown = self.shutdown.shared();
-        let context =
-            Arc::new(Context { backend, limits, watches, shutdown, identify, has_safe_integers });
-        Ok(Server { context, hook, has_tenants, endpoints, document }.into_router())
+        let context = Arc::new(Context {
+            backend,
+            limits,
+            watches,
+            shutdown,
+            identify,
+            has_safe_integers,
+            has_tokens,
+        });
+        Ok(Server { context, hook, tenants, endpoints, document }.into_router())
     }
 
     fn expose<E: EventSourced>(
@@ -259,23 +308,29 @@ impl Gateway {
     }
 }
 
-fn command<E: Handle<C>, C: Command>(schemas: &mut JsonSchemas) -> Result<Endpoint, &'static str> {
+fn command<E: Handle<C>, C: Command, B: Command>(
+    schemas: &mut JsonSchemas,
+    build: impl Fn(B, &Metadata) -> Result<C, Denied> + Send + Sync + 'static,
+) -> Result<Endpoint, &'static str> {
     if !E::Commands::contains(TypeId::of::<C>()) {
         return Err("it is not in the entity's `Commands`");
     }
-    let form = Arc::new(JsonForm::of_command::<C>().ok_or(NO_SHAPE)?);
+    let form = Arc::new(JsonForm::of_command::<B>().ok_or(NO_SHAPE)?);
     let reply = Arc::new(JsonForm::of_value::<C::Reply>().ok_or(NO_SHAPE)?);
     Ok(Endpoint {
         kind: E::KIND,
         operation: Operation::Command(C::NAME),
-        input: Some((TypeId::of::<C>(), form.clone())),
+        input: Some((TypeId::of::<B>(), form.clone())),
         output: schemas.describe(&reply),
         can_wait: false,
         run: Box::new(move |call: Call| {
-            let (form, output) = (form.clone(), reply.clone());
+            let command = call.parse(&form).and_then(|body| Ok(build(body, &call.metadata)?));
+            let output = reply.clone();
             async move {
-                let reply = call.ask::<E, C>(&form).await?;
-                call.reply(&output, &reply).map_err(Problem::maybe_executed)
+                let (reply, token) = call.ask::<E, C>(command?, call.context.has_tokens).await?;
+                let response = call.reply(&output, &reply).map_err(Problem::maybe_executed)?;
+                let header = token.map(|token| ("consistency-token", token.to_string()));
+                Ok((AppendHeaders(header), response).into_response())
             }
             .boxed()
         }),

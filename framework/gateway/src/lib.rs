@@ -6,9 +6,10 @@
 //!
 //! | Request | Listed with |
 //! |---|---|
-//! | `POST /{kind}/{key}/{command}` | [`Gateway::command`], [`Gateway::signal`] |
+//! | `POST /{kind}/{key}/{command}` | [`Gateway::command`], [`Gateway::command_from`], [`Gateway::signal`] |
 //! | `GET /{kind}/{key}/events` | [`Gateway::events`] |
 //! | `GET /{kind}/{key}/state` | [`Gateway::state`] |
+//! | `GET /{kind}/{key}/live` | [`Gateway::live`] |
 //! | `POST /{kind}/{key}/start`, `POST /{kind}/{key}/cancel`, `GET /{kind}/{key}/status` | [`Gateway::workflow`] |
 //! | `GET /{kind}/{key}/progress` | [`Gateway::progress`] |
 //! | `GET /openapi.json` | Always, without the hook |

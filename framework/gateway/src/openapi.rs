@@ -18,7 +18,7 @@ pub(crate) fn document(
     info: Value,
     endpoints: &[Endpoint],
     mut schemas: JsonSchemas,
-    has_tenants: bool,
+    (has_tenants, has_tokens): (bool, bool),
 ) -> Value {
     let problem = schemas.add("Problem", Problem::schema());
     let mut paths = json!({});
@@ -38,6 +38,11 @@ pub(crate) fn document(
                 },
             },
         });
+        if has_tokens && !operation.is_read() && !endpoint.can_wait {
+            let description = "Lets a reader of a read model wait for this command.";
+            let header = json!({ "description": description, "schema": { "type": "string" } });
+            item["responses"]["200"]["headers"] = json!({ "Consistency-Token": header });
+        }
         if let Some((_, form)) = &endpoint.input {
             let mut schema = schemas.describe(form);
             let has_fields = schema["properties"] != json!({});
@@ -60,7 +65,7 @@ pub(crate) fn document(
 
 fn success(operation: Operation, output: &Value, problem: &Value) -> Value {
     let description = match operation {
-        Operation::Events | Operation::State => {
+        Operation::Events | Operation::State | Operation::Live => {
             let data = json!({
                 "type": "string",
                 "contentMediaType": "application/json",
@@ -101,13 +106,30 @@ fn parameters(endpoint: &Endpoint, has_tenants: bool) -> Vec<Value> {
     if endpoint.can_wait {
         all.push(wait("How long to wait for the workflow to end. The response is its status."));
     }
+    let ends = [
+        parameter("query", "limit", number(1), "Ends the stream after this many messages."),
+        wait("Ends the stream after this time."),
+    ];
     match endpoint.operation {
-        Operation::Events | Operation::State => all.extend([
-            parameter("header", "Last-Event-ID", text(64), "The id of the last message received."),
-            parameter("query", "after", text(64), "An id, or `now`. `Last-Event-ID` overrides it."),
-            parameter("query", "limit", number(1), "Ends the stream after this many messages."),
-            wait("Ends the stream after this time."),
-        ]),
+        Operation::Events | Operation::State => all.extend(
+            [
+                parameter(
+                    "header",
+                    "Last-Event-ID",
+                    text(64),
+                    "The id of the last message received.",
+                ),
+                parameter(
+                    "query",
+                    "after",
+                    text(64),
+                    "An id, or `now`. `Last-Event-ID` overrides it.",
+                ),
+            ]
+            .into_iter()
+            .chain(ends),
+        ),
+        Operation::Live => all.extend(ends),
         Operation::Status | Operation::Progress => {}
         Operation::Command(_) => {
             let description = "The same request with this key gets the original reply, and another \

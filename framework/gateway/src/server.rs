@@ -26,11 +26,21 @@ use crate::{
 
 pub(crate) type Hook = dyn Fn(Access) -> BoxFuture<'static, Result<Metadata, Denied>> + Send + Sync;
 
+/// The application's function that finds a request's tenant.
+pub(crate) type FindTenant = dyn Fn(&Parts) -> Result<Tenant, Denied> + Send + Sync;
+
+/// Where the tenant of a request comes from.
+pub(crate) enum Tenants {
+    None,
+    Header,
+    Function(Box<FindTenant>),
+}
+
 /// The state of the router.
 pub(crate) struct Server {
     pub(crate) context: Arc<Context>,
     pub(crate) hook: Box<Hook>,
-    pub(crate) has_tenants: bool,
+    pub(crate) tenants: Tenants,
     /// The endpoints of each kind.
     pub(crate) endpoints: BTreeMap<&'static str, Vec<Endpoint>>,
     pub(crate) document: Value,
@@ -62,7 +72,7 @@ impl Server {
     ) -> Result<Response, Problem> {
         let (caller, body) = request.into_parts();
         let limits = self.context.limits;
-        let tenant = self.tenant(&caller.headers)?;
+        let tenant = self.tenant(&caller)?;
         let operation = endpoint.operation;
         let (request_id, body) = if operation.is_read() {
             (None, Bytes::new())
@@ -92,12 +102,15 @@ impl Server {
         (endpoint.run)(Call { context, caller, tenant, key, request_id, metadata, body }).await
     }
 
-    fn tenant(&self, headers: &HeaderMap) -> Result<Tenant, Problem> {
-        let invalid = |why| Problem::new(Code::BadRequest, format!("X-Tenant: {why}"));
-        match single_header(headers, "X-Tenant")? {
-            None => Ok(Tenant::DEFAULT),
-            Some(_) if !self.has_tenants => Err(invalid("this service has no tenants".to_owned())),
-            Some(name) => name.parse::<Tenant>().map_err(|error| invalid(error.to_string())),
+    fn tenant(&self, request: &Parts) -> Result<Tenant, Problem> {
+        let invalid = |why: &str| Problem::new(Code::BadRequest, format!("X-Tenant: {why}"));
+        match (&self.tenants, single_header(&request.headers, "X-Tenant")?) {
+            (Tenants::Function(find), _) => Ok(find(request)?),
+            (_, None) => Ok(Tenant::DEFAULT),
+            (Tenants::None, Some(_)) => Err(invalid("this service has no tenants")),
+            (Tenants::Header, Some(name)) => {
+                name.parse::<Tenant>().map_err(|it| invalid(&it.to_string()))
+            }
         }
     }
 }
@@ -116,7 +129,10 @@ async fn handle(
         }
         let method = if endpoint.operation.is_read() { Method::GET } else { Method::POST };
         if request.method() == method {
-            let is_stream = matches!(endpoint.operation, Operation::Events | Operation::State);
+            let is_stream = matches!(
+                endpoint.operation,
+                Operation::Events | Operation::State | Operation::Live
+            );
             let headers = is_stream.then(|| request.headers().clone());
             return match (server.call(endpoint, target.entity_key, request).await, headers) {
                 (Err(problem), Some(headers)) => Ok(stream::refuse(problem, &headers)),

@@ -1,4 +1,4 @@
-//! An entity's events or states as server-sent events.
+//! An entity's events, states or live output as server-sent events.
 
 use std::{collections::BTreeMap, convert::Infallible, num::NonZeroU64, sync::Arc, time::Duration};
 
@@ -13,9 +13,9 @@ use duractor::{
     Event, EventSourced,
     codec::{JsonForm, JsonSchemas},
     query::{Change, PastState},
-    watch::{Watch, WatchCursor},
+    watch::{Live, Subscription, Watch, WatchCursor},
 };
-use futures_util::{FutureExt, StreamExt, stream};
+use futures_util::{FutureExt, Stream, StreamExt, stream};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -24,6 +24,7 @@ use crate::{
     access::Operation,
     endpoint::{Call, Endpoint, Handler, query, single_header},
     problem::Problem,
+    slots::StreamSlot,
 };
 
 /// How long a stream may be silent before it sends a comment, so that proxies keep it open.
@@ -37,15 +38,33 @@ struct Parameters {
     wait_ms: Option<u64>,
 }
 
+/// The forms of the variants of an event type, by name.
+struct Variants(BTreeMap<&'static str, JsonForm>);
+
+impl Variants {
+    /// Returns them with the type's schema, unless one has no shape. `what` ends their names there.
+    fn of<V: Event>(schemas: &mut JsonSchemas, kind: &str, what: &str) -> Option<(Self, Value)> {
+        let forms: BTreeMap<_, _> = JsonForm::of_events::<V>()?.into_iter().collect();
+        let variants = forms.iter().map(|(name, form)| {
+            let properties = json!({ *name: schemas.describe(form) });
+            let tagged = json!({ "type": "object", "required": [name], "properties": properties });
+            schemas.add(&format!("{kind} {name} {what}"), tagged)
+        });
+        let schema = json!({ "oneOf": Vec::from_iter(variants) });
+        Some((Self(forms), schema))
+    }
+
+    fn render<V: Event>(&self, event: &V) -> Rendered {
+        let name = event.schema().name;
+        let unknown = || Problem::internal(format!("the event {name:?} has no shape"));
+        let fields = self.0.get(name).ok_or_else(unknown)?.render_event(event);
+        Ok(json!({ name: fields.map_err(Problem::internal)? }))
+    }
+}
+
 /// Returns the endpoint for a kind's events, unless they have no shape.
 pub(crate) fn events<E: EventSourced>(schemas: &mut JsonSchemas) -> Option<Endpoint> {
-    let forms: BTreeMap<_, _> = JsonForm::of_events::<E::Event>()?.into_iter().collect();
-    let variants = forms.iter().map(|(name, form)| {
-        let properties = json!({ *name: schemas.describe(form) });
-        let tagged = json!({ "type": "object", "required": [name], "properties": properties });
-        schemas.add(&format!("{} {name} event", E::KIND), tagged)
-    });
-    let variants: Vec<_> = variants.collect();
+    let (forms, variants) = Variants::of::<E::Event>(schemas, E::KIND, "event")?;
     let message = json!({
         "type": "object",
         "required": ["seq", "time_ms", "deleted"],
@@ -53,7 +72,7 @@ pub(crate) fn events<E: EventSourced>(schemas: &mut JsonSchemas) -> Option<Endpo
             "seq": { "type": "integer" },
             "time_ms": { "type": "integer" },
             "deleted": { "type": "boolean" },
-            "event": { "oneOf": variants },
+            "event": variants,
         },
     });
     let output = schemas.add(&format!("{} event message", E::KIND), message);
@@ -62,10 +81,7 @@ pub(crate) fn events<E: EventSourced>(schemas: &mut JsonSchemas) -> Option<Endpo
         let mut message =
             json!({ "seq": change.seq.0, "time_ms": change.timestamp.0, "deleted": deleted });
         if let Some(event) = change.event() {
-            let name = event.schema().name;
-            let unknown = || Problem::internal(format!("the event {name:?} has no shape"));
-            let fields = forms.get(name).ok_or_else(unknown)?.render_event(event);
-            message["event"] = json!({ name: fields.map_err(Problem::internal)? });
+            message["event"] = forms.render(event)?;
         }
         Ok(message)
     });
@@ -102,6 +118,49 @@ pub(crate) fn state<E: EventSourced>(schemas: &mut JsonSchemas) -> Option<Endpoi
     Some(Endpoint { kind: E::KIND, operation, input: None, output, can_wait: false, run })
 }
 
+/// Returns the endpoint for a kind's live output, unless that has no shape.
+pub(crate) fn live<E: EventSourced, V: Event>(schemas: &mut JsonSchemas) -> Option<Endpoint> {
+    let (forms, variants) = Variants::of::<V>(schemas, E::KIND, "value")?;
+    let message = json!({
+        "type": "object",
+        "required": ["type", "call"],
+        "properties": {
+            "type": { "enum": ["started", "value", "ended", "missed"] },
+            "call": { "type": ["integer", "null"] },
+            "value": variants,
+        },
+    });
+    let output = schemas.add(&format!("{} live message", E::KIND), message);
+    let render = Arc::new(move |item: Live<V>| -> Rendered {
+        Ok(match item {
+            Live::Started { call } => json!({ "type": "started", "call": call }),
+            Live::Value { call, value } => {
+                json!({ "type": "value", "call": call, "value": forms.render(&value)? })
+            }
+            Live::Ended { call } => json!({ "type": "ended", "call": call }),
+            Live::Missed { call } => json!({ "type": "missed", "call": call }),
+        })
+    });
+    let run: Box<Handler> = Box::new(move |call: Call| {
+        let render = render.clone();
+        async move {
+            let (parameters, permit) = (query(&call.caller)?, call.watch_permit()?);
+            let items = Subscription::<V>::to(call.entity::<E>()?.source()).await?;
+            let items = items.map(move |item| Ok((render(item?)?, None)));
+            Ok(serve(&call, (parameters, permit), None, items))
+        }
+        .boxed()
+    });
+    Some(Endpoint {
+        kind: E::KIND,
+        operation: Operation::Live,
+        input: None,
+        output,
+        can_wait: false,
+        run,
+    })
+}
+
 /// The data of a message.
 type Rendered = Result<Value, Problem>;
 
@@ -110,47 +169,57 @@ async fn respond<T: Send + 'static>(
     watch: Result<Watch<T>, Problem>,
     render: Arc<dyn Fn(T) -> Rendered + Send + Sync>,
 ) -> Result<Response, Problem> {
-    let Parameters { after, limit, wait_ms } = query(&call.caller)?;
+    let parameters: Parameters = query(&call.caller)?;
     // A browser that reconnects sends the header together with the original URL.
     let resumed = single_header(&call.caller.headers, "Last-Event-ID")?;
-    let watch = match resumed.filter(|id| !id.is_empty()).or(after.as_deref()) {
+    let watch = match resumed.filter(|id| !id.is_empty()).or(parameters.after.as_deref()) {
         None => watch?,
         Some("now") => watch?.starting_now(),
         Some(id) => watch?.after(id.parse::<WatchCursor>()?),
     };
     let permit = call.watch_permit()?;
-    let watch = watch.started().await?;
+    let mut watch = watch.started().await?;
+    let start = watch.cursor();
+    let items = stream::poll_fn(move |cx| {
+        let render = |item: Result<T, _>, cursor| Ok((render(item?)?, cursor));
+        watch.poll_next_unpin(cx).map(|item| Some(render(item?, watch.cursor())))
+    });
+    Ok(serve(&call, (parameters, permit), start, items))
+}
+
+/// Responds with a message for each item, up to the first problem. A cursor becomes the id.
+fn serve(
+    call: &Call,
+    (Parameters { limit, wait_ms, .. }, permit): (Parameters, StreamSlot),
+    start: Option<WatchCursor>,
+    items: impl Stream<Item = Result<(Value, Option<WatchCursor>), Problem>> + Send + Unpin + 'static,
+) -> Response {
     // A stalled caller's stream is not polled, so a task frees its place when its time is over.
     let end = call.end_of_wait(wait_ms.unwrap_or(u64::MAX));
     let mut timer = JoinSet::new();
     timer.spawn(end.map(|()| drop(permit)));
 
     // The id lets a caller resume even if it is disconnected before the first item.
-    let first = with_id(Message::default().comment("connected"), watch.cursor());
+    let first = with_id(Message::default().comment("connected"), start);
     let remaining = limit.map_or(u64::MAX, NonZeroU64::get);
     let context = call.context.clone();
-    let rest = stream::unfold((watch, remaining), move |(mut watch, remaining)| {
-        let (render, context) = (render.clone(), context.clone());
-        async move {
-            if remaining == 0 {
-                return None;
-            }
-            let item = watch.next().await?.map_err(Problem::from).and_then(&*render);
-            let (message, remaining) = match item {
-                Ok(data) => {
+    let rest =
+        stream::unfold((items, remaining, context), async |(mut items, remaining, context)| {
+            let remaining = remaining.checked_sub(1)?;
+            let (message, remaining) = match items.next().await? {
+                Ok((data, cursor)) => {
                     let message = Message::default().data(context.output(data).to_string());
-                    (with_id(message, watch.cursor()), remaining - 1)
+                    (with_id(message, cursor), remaining)
                 }
                 Err(problem) => (problem_message(&problem), 0),
             };
-            Some((message, (watch, remaining)))
-        }
-    });
+            Some((message, (items, remaining, context)))
+        });
     let rest = rest.take_until(async move { timer.join_next().await });
     let all = stream::iter([first]).chain(rest).map(Ok::<_, Infallible>);
     let body = Sse::new(all).keep_alive(KeepAlive::new().interval(KEEP_ALIVE));
     // The header turns off buffering in nginx.
-    Ok(([("x-accel-buffering", "no")], body).into_response())
+    ([("x-accel-buffering", "no")], body).into_response()
 }
 
 /// Responds to a request whose stream cannot start.

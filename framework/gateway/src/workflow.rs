@@ -69,7 +69,7 @@ async fn start_and_wait<W: Workflow>(
 ) -> Result<Response, Problem> {
     let wait_ms = wait_ms(&call.caller)?;
     let _permit = wait_ms.filter(|ms| *ms > 0).map(|_| call.watch_permit()).transpose()?;
-    let is_new = call.ask::<Run<W>, Start<W>>(&input).await?;
+    let is_new = call.ask::<Run<W>, Start<W>>(call.parse(&input)?, false).await?.0;
     let Some(wait_ms) = wait_ms else { return Ok(call.context.respond(is_new.into())) };
     let reply = match await_status::<W>(&call, wait_ms).await {
         Ok(WorkflowStatus::NotStarted) => {
@@ -105,7 +105,8 @@ async fn await_status<W: Workflow>(
         }
     }
     let (metadata, timeout) = (call.metadata.clone(), call.context.limits.timeout);
-    run.ask(Status::<W>::default(), None, metadata, timeout).await.map_err(Problem::of_read)
+    let status = run.ask(Status::<W>::default(), None, metadata, (timeout, false)).await;
+    status.map(|(status, _)| status).map_err(Problem::of_read)
 }
 
 async fn read_progress<W: Progress>(call: Call, form: Arc<JsonForm>) -> Result<Response, Problem> {

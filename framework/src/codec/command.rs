@@ -308,6 +308,12 @@ impl<C: Command> ReplyUpcasts<C::Reply> for Downcast<'_, C> {
     }
 }
 
+/// Tags an encoded reply as that of another command, which has the same reply type and versions.
+pub(crate) fn retag_reply(reply: &[u8], command: &str) -> Option<Bytes> {
+    let (_, untagged) = postcard::take_from_bytes::<&str>(reply).ok()?;
+    Some([&postcard::to_stdvec(command).ok()?, untagged].concat().into())
+}
+
 /// Returns whether stored bytes stand for a reply to this command that no encoding preserved.
 pub(crate) fn is_unpreserved_reply(command: &str, bytes: &[u8]) -> bool {
     postcard::take_from_bytes::<(&str, u16)>(bytes).is_ok_and(|((name, _), reply)| {

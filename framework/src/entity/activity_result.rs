@@ -1,6 +1,6 @@
 //! The commands through which the result of an activity returns to its entity.
 
-use std::{fmt, marker::PhantomData};
+use std::fmt;
 
 use bytes::Bytes;
 use duractor_journal::record::MAX_NAME_BYTES;
@@ -12,7 +12,7 @@ use crate::{
         command::{Command, ReplyUpcasts, decode_reply, encode_reply},
         shape::layout::Layout,
     },
-    entity::system_state::Call,
+    entity::system_state::{Call, activities::PROMISE, waits::Wait},
 };
 
 /// The end of the name of every [`Finished`] command.
@@ -40,12 +40,15 @@ pub struct Finished<A: Command> {
 ///
 /// Handle it in a `#[handle]` method of the [entity](macro@crate::entity). Its context has the
 /// metadata of `C`, but not the request id.
+#[non_exhaustive]
 pub struct Resumed<C, A: Command> {
+    /// The command that has waited. It is `None` if the wait began while a node ran Duractor 0.1, or
+    /// if the command has more than 256 KiB or a version that this release no longer reads.
+    pub command: Option<C>,
     /// The input of the call.
     pub input: A,
     /// The activity's reply, or the reason why there is none.
     pub result: Result<A::Reply, ActivityFailure>,
-    command: PhantomData<fn() -> C>,
 }
 
 /// The reason why a call ended without a reply.
@@ -87,16 +90,24 @@ pub(crate) fn activity_of(command: &str) -> Option<&str> {
     command.strip_suffix(SUFFIX).or_else(|| Some(command.split_once(INFIX)?.0))
 }
 
+/// Returns the command that a [`Resumed`] with this name continues, if it is the application's.
+pub(crate) fn resumed_by(command: &str) -> Option<&str> {
+    command.split_once(INFIX).filter(|(activity, _)| *activity != PROMISE).map(|it| it.1)
+}
+
 /// Builds the [`Finished`] command for a call, or the [`Resumed`] if a command waits for it.
 pub(crate) fn finished(
     input: &Call,
     result: &RawResult,
-    waiter: Option<&str>,
+    wait: Option<&Wait>,
 ) -> Result<Call, CodecError> {
     let name = &input.command;
-    let command =
-        waiter.map_or_else(|| format!("{name}{SUFFIX}"), |it| format!("{name}{INFIX}{it}"));
-    match postcard::to_stdvec(&(input.version, &input.payload, result)) {
+    let command = match wait {
+        Some(wait) => format!("{name}{INFIX}{}", wait.waiter.command),
+        None => format!("{name}{SUFFIX}"),
+    };
+    let original = wait.and_then(|wait| wait.command.as_ref());
+    match postcard::to_stdvec(&(input.version, &input.payload, result, original)) {
         Ok(payload) => Ok(Call { command, version: 1, payload: payload.into() }),
         Err(error) => Err(CodecError::Encode { name: command, reason: error.to_string() }),
     }
@@ -105,12 +116,31 @@ pub(crate) fn finished(
 fn encode<A: Command>(
     input: &A,
     result: &Result<A::Reply, ActivityFailure>,
+    command: Option<Call>,
 ) -> Result<Bytes, CodecError> {
     let result = match result {
         Ok(reply) => Ok(encode_reply::<A>(reply)?),
         Err(failure) => Err(failure.clone()),
     };
-    Ok(finished(&Call::of(input)?, &result, None)?.payload)
+    Ok(finished(&Call::of(input)?, &result, Some(&Wait { command, ..Wait::default() }))?.payload)
+}
+
+fn decode<A: Command>(
+    version: u16,
+    payload: &[u8],
+) -> Result<(Finished<A>, Option<Call>), CodecError> {
+    let malformed = |error: postcard::Error| CodecError::Malformed {
+        name: Finished::<A>::NAME.to_owned(),
+        version,
+        reason: error.to_string(),
+    };
+    let (input_version, input, result, original): (u16, Bytes, RawResult, _) =
+        postcard::from_bytes(payload).map_err(malformed)?;
+    let result = match result {
+        Ok(reply) => Ok(decode_reply::<A>(&reply)?),
+        Err(failure) => Err(failure),
+    };
+    Ok((Finished { input: A::decode(input_version, &input)?, result }, original))
 }
 
 /// A name that is composed at compile time: its padded bytes, and its length.
@@ -150,22 +180,11 @@ impl<A: Command> Command for Finished<A> {
     const VERSION: u16 = 1;
 
     fn encode(&self) -> Result<Bytes, CodecError> {
-        encode(&self.input, &self.result)
+        encode(&self.input, &self.result, None)
     }
 
     fn decode(version: u16, payload: &[u8]) -> Result<Self, CodecError> {
-        let malformed = |error: postcard::Error| CodecError::Malformed {
-            name: Self::NAME.to_owned(),
-            version,
-            reason: error.to_string(),
-        };
-        let (input_version, input, result): (u16, Bytes, RawResult) =
-            postcard::from_bytes(payload).map_err(malformed)?;
-        let result = match result {
-            Ok(reply) => Ok(decode_reply::<A>(&reply)?),
-            Err(failure) => Err(failure),
-        };
-        Ok(Self { input: A::decode(input_version, &input)?, result })
+        Ok(decode(version, payload)?.0)
     }
 
     /// The input is stored until the call ends, so its shape is recorded with the entity's.
@@ -186,9 +205,9 @@ impl<A: Command<Reply: fmt::Debug> + fmt::Debug> fmt::Debug for Finished<A> {
 impl<C: Command, A: Command> Resumed<C, A> {
     const COMPOSED_NAME: &'static Name = &Name::of(&[A::NAME, INFIX, C::NAME]);
 
-    /// Creates the command, to test its handler.
+    /// Creates the command, to test its handler. Set its `command` if the handler needs that.
     pub fn new(input: A, result: Result<A::Reply, ActivityFailure>) -> Self {
-        Self { input, result, command: PhantomData }
+        Self { input, result, command: None }
     }
 }
 
@@ -199,12 +218,13 @@ impl<C: Command, A: Command> Command for Resumed<C, A> {
     const REPLY_VERSION: u16 = C::REPLY_VERSION;
 
     fn encode(&self) -> Result<Bytes, CodecError> {
-        encode(&self.input, &self.result)
+        encode(&self.input, &self.result, self.command.as_ref().map(Call::of).transpose()?)
     }
 
     fn decode(version: u16, payload: &[u8]) -> Result<Self, CodecError> {
-        let Finished { input, result } = Finished::decode(version, payload)?;
-        Ok(Self::new(input, result))
+        let (Finished { input, result }, original) = decode(version, payload)?;
+        let command = original.and_then(|it| C::decode(it.version, &it.payload).ok());
+        Ok(Self { command, input, result })
     }
 
     fn layouts() -> Vec<Layout> {

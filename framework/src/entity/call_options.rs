@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
-/// Timeouts and retries for one call. Whatever is not set here comes from the activity's
+/// Timeouts, retries and the turn of one call. Whatever is not set here comes from the activity's
 /// [`ActivitySettings`](crate::activity::ActivitySettings), whose methods have the same meanings.
 ///
 /// The options are stored with the call, so a later release does not change them.
@@ -16,6 +17,34 @@ pub struct CallOptions {
     pub(crate) heartbeat_timeout: Option<Duration>,
     pub(crate) backoff: Option<(Duration, Duration)>,
     pub(crate) max_attempts: Option<u32>,
+    /// It is stored separately.
+    #[serde(skip)]
+    pub(crate) place: Place,
+}
+
+/// What decides a call's turn. This type is stored, so its fields must stay in this order.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Place {
+    pub(crate) key: Option<Key>,
+    pub(crate) priority: Option<i8>,
+}
+
+/// The [`hash`] of a call's key. This type is stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Key {
+    InTenant(u64),
+    Shared(u64),
+}
+
+/// Hashes a key. The result is stored, so this must never change.
+pub(crate) fn hash(key: &str) -> u64 {
+    digest(&SHA256, key.as_bytes()).as_ref().first_chunk().copied().map_or(0, u64::from_be_bytes)
+}
+
+impl Place {
+    pub(crate) fn or(self, other: Self) -> Self {
+        Self { key: self.key.or(other.key), priority: self.priority.or(other.priority) }
+    }
 }
 
 impl CallOptions {
@@ -39,6 +68,23 @@ impl CallOptions {
         Self { max_attempts: Some(attempts), ..self }
     }
 
+    /// Sets the key for the activity's
+    /// [`limit_per_key`](crate::activity::ActivitySettings::limit_per_key), such as a customer. Each
+    /// tenant has its own keys. By default, each calling entity is a key.
+    pub fn key(self, key: &str) -> Self {
+        Self { place: Place { key: Some(Key::InTenant(hash(key))), ..self.place }, ..self }
+    }
+
+    /// Like [`key`](Self::key), for a key that all tenants share, such as a provider.
+    pub fn shared_key(self, key: &str) -> Self {
+        Self { place: Place { key: Some(Key::Shared(hash(key))), ..self.place }, ..self }
+    }
+
+    /// Lets the call begin before the tenant's waiting calls with a lower priority. Defaults to 0.
+    pub fn priority(self, priority: i8) -> Self {
+        Self { place: Place { priority: Some(priority), ..self.place }, ..self }
+    }
+
     /// Takes whatever is not set from `other`.
     pub(crate) fn or(self, other: Self) -> Self {
         Self {
@@ -46,6 +92,7 @@ impl CallOptions {
             heartbeat_timeout: self.heartbeat_timeout.or(other.heartbeat_timeout),
             backoff: self.backoff.or(other.backoff),
             max_attempts: self.max_attempts.or(other.max_attempts),
+            place: self.place.or(other.place),
         }
     }
 }

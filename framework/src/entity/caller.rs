@@ -70,8 +70,7 @@ impl<A> TryAsk<A> {
     }
 
     /// Returns the plain ask, which leaves the entity's own error in the reply. Use it for
-    /// [`stale`](crate::entities::Ask::stale), [`with_token`](crate::entities::Ask::with_token) and
-    /// [`ask_all`](crate::Node::ask_all).
+    /// [`stale`](crate::entities::Ask::stale) and [`ask_all`](crate::Node::ask_all).
     pub fn unflatten(self) -> A {
         self.0
     }

@@ -12,6 +12,7 @@ use duractor_journal::{EntityId, RequestId, Seq, Tenant, Timestamp};
 use crate::entity::{
     metadata::Metadata,
     system_state::{AssignedNumbers, Origin},
+    unstored::Unstored,
 };
 
 /// Information available to a handler in addition to the state and the command.
@@ -25,10 +26,11 @@ pub struct Context {
     pub(crate) metadata: Metadata,
     /// The numbers after which those of the effect's deliveries and calls begin.
     pub(crate) numbers: AssignedNumbers,
-    /// Whether a command waits for a call, so that a deletion would drop its reply.
+    /// Whether a command waits, so that a deletion would drop its reply.
     pub(crate) has_waiters: bool,
     /// The newest event that only records an answer, and the last event before it that does more.
     pub(crate) answered: (Seq, Seq),
+    pub(crate) unstored: Unstored,
 }
 
 impl Context {
@@ -43,6 +45,7 @@ impl Context {
             numbers: AssignedNumbers::default(),
             has_waiters: false,
             answered: (Seq::ZERO, Seq::ZERO),
+            unstored: Unstored::default(),
         }
     }
 
@@ -111,6 +114,19 @@ impl Context {
     #[must_use]
     pub fn metadata(&self) -> &Metadata {
         &self.metadata
+    }
+
+    /// Runs `f` with the entity's unstored value of the type `T`. The attribute
+    /// [`entity`](macro@crate::entity) does this for an `#[unstored]` parameter.
+    ///
+    /// The value exists only in memory, so changing it writes nothing. It starts as `T::default()`,
+    /// and does so again whenever the entity is passivated, restarts or moves. A change stays even
+    /// if the command then fails.
+    ///
+    /// Transactions and stale reads reject a command that calls this. A clone of the context, such
+    /// as that of a lookup, does not have the entity's values.
+    pub fn unstored<T: Default + Send + 'static, R>(&self, f: impl FnOnce(&mut T) -> R) -> R {
+        self.unstored.with(f)
     }
 
     /// Returns a key that identifies this command across retries.

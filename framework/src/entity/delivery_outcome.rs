@@ -65,6 +65,17 @@ pub enum DeliveryError {
     /// receiver stores replies of up to 1 MiB. After a day, it must find them among its events.
     #[error("the command was executed, but its reply cannot be read: {0}")]
     Unreadable(CodecError),
+    /// The [ask](crate::Effect::ask) would have waited for itself. It was not executed.
+    #[error("the entities wait for each other: {}", cycle_text(entities))]
+    Cycle {
+        /// The entities of the cycle, from the one that has asked. Each waits for the next, and the
+        /// last for the first.
+        entities: Vec<EntityId>,
+    },
+}
+
+pub(crate) fn cycle_text(entities: &[EntityId]) -> String {
+    Vec::from_iter(entities.iter().chain(entities.first()).map(ToString::to_string)).join(" -> ")
 }
 
 impl<C: Command> Outcome<C> {

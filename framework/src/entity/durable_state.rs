@@ -64,8 +64,10 @@ const SNAPSHOT_EVERY: u64 = 100;
 /// ```
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not an entity",
-    label = "implement `EventSourced` or `DurableState` for this type",
-    note = "an entity's state, events and commands are separate types"
+    label = "put `#[entity]` on its `impl` block, or implement `EventSourced` or `DurableState`",
+    note = "an entity's state, events and commands are separate types",
+    note = "if this is a workflow, write `.workflow::<{Self}>()` instead of `.register(..)`, and \
+            address it as `Run<{Self}>`"
 )]
 pub trait DurableState: Sized + Send + Sync + 'static {
     /// The name of the entity kind. See [`EventSourced::KIND`].

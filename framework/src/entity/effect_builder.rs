@@ -8,7 +8,7 @@ use std::{future::Future, sync::Arc, time::Duration};
 use duractor_journal::{EntityId, Timestamp};
 
 use crate::{
-    codec::command::Command,
+    codec::{command::Command, event::Event},
     entity::{
         activity_result::Finished,
         call_options::CallOptions,
@@ -16,6 +16,7 @@ use crate::{
         context::SideEffectContext,
         delivery_outcome::{self, Outcome},
         effect::{Effect, EffectBuilder, Handle},
+        emitted::Emitted,
         envelope::timed,
         erased_effect::{BoxError, SideEffect, TimerChange},
         error::AskError,
@@ -25,7 +26,7 @@ use crate::{
 };
 
 /// Builds the request for a delivery.
-fn delivery<F: Handle<C>, C: Command>(
+pub(super) fn delivery<F: Handle<C>, C: Command>(
     key: &str,
     command: &C,
     then: Option<Result<Then, AskError>>,
@@ -100,7 +101,7 @@ macro_rules! parts {
             self
         }
 
-        /// Gives its own timeouts and retries to the call that this effect has added last, with
+        /// Gives its own timeouts, retries, key and priority to the call that this effect has added last, with
         /// [`call`](Self::call) or [`wait_for`](Effect::wait_for). Does nothing if there is none.
         pub fn with_options(mut self, options: CallOptions) -> Self {
             let requests = &mut self.effect.requests;
@@ -152,6 +153,20 @@ macro_rules! parts {
         {
             let task = SideEffect::Task(Box::new(move |context| Box::pin(side(context))));
             self.effect.after.side(task);
+            self
+        }
+
+        /// Sends a value to the entity's current [subscribers](crate::watch::Subscription) once the
+        /// events are committed. The value is never stored, and each receives it at most once.
+        ///
+        /// A value of more than 64 KiB rejects the command.
+        pub fn emit<V: Event>(mut self, value: V) -> Self {
+            match Emitted::of(&value) {
+                Ok(value) => self.effect.after.side(SideEffect::Emit(value)),
+                Err(error) => {
+                    self.effect.requests.push(SystemRequest::Invalid(AskError::Codec(error)));
+                }
+            }
             self
         }
 

@@ -19,6 +19,7 @@ use crate::{
         error::AskError,
         rejection::Rejection,
         request::{Fields, is_error},
+        system_state::Call,
     },
 };
 
@@ -89,6 +90,8 @@ struct Caller {
     reply: Option<Reply>,
     /// The digest of the command, once it has been asked for.
     fields: Option<Fields>,
+    /// The same for its encoding.
+    encoded: Option<Box<Call>>,
     is_checked: bool,
 }
 
@@ -187,7 +190,7 @@ impl<E: Handle<C>, C: Command> Delivery<E, C> {
     fn boxed(command: C, options: Options, reply: Option<Reply>) -> BoxEnvelope {
         Box::new(Self {
             stage: Stage::Fresh(command),
-            caller: Caller { options, reply, fields: None, is_checked: false },
+            caller: Caller { options, reply, fields: None, encoded: None, is_checked: false },
         })
     }
 
@@ -236,6 +239,13 @@ impl<E: Handle<C>, C: Command> Envelope for Delivery<E, C> {
             self.caller.fields = Fields::of(command);
         }
         self.caller.fields
+    }
+
+    fn encoded(&mut self) -> Option<Call> {
+        if let (Stage::Fresh(command), None) = (&self.stage, &self.caller.encoded) {
+            self.caller.encoded = Call::of(command).ok().map(Box::new);
+        }
+        self.caller.encoded.as_deref().cloned()
     }
 
     fn is_final(&self, vetoes: bool) -> bool {

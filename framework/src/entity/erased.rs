@@ -38,6 +38,8 @@ pub(crate) trait DynEntity: Any + Send + Sync {
 
     fn event_schemas(&self) -> &'static [Schema];
 
+    fn command_schemas(&self) -> Vec<Schema>;
+
     /// Returns whether each event holds the whole state.
     fn is_whole_state(&self) -> bool;
 
@@ -148,6 +150,10 @@ impl<E: EventSourced> DynEntity for TypedEntity<E> {
 
     fn event_schemas(&self) -> &'static [Schema] {
         E::Event::schemas()
+    }
+
+    fn command_schemas(&self) -> Vec<Schema> {
+        E::Commands::schemas()
     }
 
     fn is_whole_state(&self) -> bool {

@@ -21,12 +21,13 @@ use crate::{
     codec::CodecError,
     entity::{
         context::{Context, SideEffectContext},
+        emitted::Emitted,
         erased::{DynEntity, DynState, Events},
         error::AskError,
         metadata::Metadata,
         rejection::Rejection,
         request::Fields,
-        system_state::{AssignedNumbers, Origin, SystemRequest, SystemState, activities::Waiter},
+        system_state::{AssignedNumbers, Call, Origin, SystemRequest, SystemState, waits::Wait},
         txn::{ReadySender, TxId},
     },
 };
@@ -168,7 +169,7 @@ pub(crate) trait Envelope: Send {
         false
     }
 
-    /// Returns whether it has made a call, and waits for the reply that follows from the result.
+    /// Returns whether it has made a call or an ask, and waits for the reply that follows from the result.
     fn is_waiting(&self) -> bool {
         false
     }
@@ -176,6 +177,11 @@ pub(crate) trait Envelope: Send {
     /// Returns the digest of the command's fields. The first call must precede
     /// [`handle`](Envelope::handle).
     fn fields(&mut self) -> Option<Fields> {
+        None
+    }
+
+    /// Returns the encoded command. The first call must precede [`handle`](Envelope::handle).
+    fn encoded(&mut self) -> Option<Call> {
         None
     }
 
@@ -313,10 +319,10 @@ impl ErasedEffect {
         events.is_empty() && requests.is_empty() && !asked && after.is_empty()
     }
 
-    /// Returns the record of the command, if it waits for a call.
-    pub(crate) fn waiter(&mut self) -> Option<&mut Waiter> {
+    /// Returns the record of the command, if it waits.
+    pub(crate) fn wait(&mut self) -> Option<&mut Wait> {
         self.requests.iter_mut().find_map(|request| match request {
-            SystemRequest::Await(waiter) => Some(&mut **waiter),
+            SystemRequest::Await(wait) => Some(&mut **wait),
             _ => None,
         })
     }
@@ -361,6 +367,8 @@ pub(crate) enum SideEffect {
     Task(Box<SideEffectTask>),
     /// Runs inline.
     Call(Box<SideEffectCall>),
+    /// Goes to the entity's subscribers.
+    Emit(Emitted),
 }
 
 pub(crate) enum TimerChange {

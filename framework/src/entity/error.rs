@@ -112,7 +112,8 @@ pub enum AskError {
         entity: EntityId,
     },
     /// The command was sent as a stale read ([`Ask::stale`](crate::entities::Ask::stale)), but its handler
-    /// returned an event, a timer, a side effect or another change. Nothing was done.
+    /// returned an event, a timer, a side effect or another change, or used unstored state. Nothing
+    /// was done.
     #[error("stale read of {entity} rejected: the command is not read-only")]
     NotARead {
         /// The entity.
@@ -277,18 +278,19 @@ pub enum AskError {
         /// The operation, such as `"take part in a transaction"`.
         what: &'static str,
     },
-    /// The command would have to wait for a [call](crate::Effect::wait_for) whose result the entity
-    /// has failed to handle. Deploy a release that handles it, or end the call as an operator.
+    /// The command would have to wait for a [call](crate::Effect::wait_for) or an
+    /// [ask](crate::Effect::ask) whose handler keeps failing. Deploy a fix, or end that work as an
+    /// operator.
     #[error(
-        "{entity} is blocked by a call to {activity:?}: {reason}; fix the handler of \
-             `Resumed`, or run `duractor calls fail`"
+        "{entity} is blocked by its wait for {activity:?}: {reason}; fix the handler, or end the \
+         wait with `duractor calls fail` or, for an ask, `duractor deliveries fail`"
     )]
     Blocked {
         /// The entity.
         entity: EntityId,
-        /// The activity's name.
+        /// The name of the activity, or of the command that was asked.
         activity: String,
-        /// The call's last error.
+        /// The last error.
         reason: String,
     },
 }

@@ -4,6 +4,7 @@
 //! access and no actors; `runtime` drives it.
 
 pub(crate) mod activity_result;
+pub(crate) mod answer;
 pub(crate) mod backlog;
 pub(crate) mod call_key;
 pub(crate) mod call_options;
@@ -14,6 +15,7 @@ pub(crate) mod delivery_outcome;
 pub(crate) mod durable_state;
 pub(crate) mod effect;
 pub(crate) mod effect_builder;
+pub(crate) mod emitted;
 pub(crate) mod envelope;
 pub(crate) mod erased;
 pub(crate) mod erased_effect;
@@ -35,4 +37,5 @@ pub(crate) mod trace;
 pub(crate) mod txn;
 pub(crate) mod txn_coordinator;
 pub(crate) mod txn_envelope;
+pub(crate) mod unstored;
 mod waiting_effect;

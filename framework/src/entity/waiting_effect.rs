@@ -1,4 +1,4 @@
-//! Effects with which a command waits for the outside world before it replies.
+//! Effects with which a command waits for the outside world or another entity before it replies.
 
 use std::{
     panic::{AssertUnwindSafe, resume_unwind},
@@ -13,14 +13,19 @@ use crate::{
     codec::command::Command,
     entity::{
         activity_result::Resumed,
+        answer::Answered,
+        command_set::check_known,
         context::Context,
         effect::{Continuation, Effect, EffectBuilder, Handle, ReplySource},
-        effect_builder::call,
+        effect_builder::{call, delivery},
         erased::DynEntity,
         erased_effect::{ErasedEffect, Lookup},
         error::AskError,
         event_sourced::EventSourced,
-        system_state::{Origin, SystemRequest, activities::Waiter},
+        system_state::{
+            Origin, SystemRequest, Then,
+            waits::{Wait, Waiter},
+        },
     },
 };
 
@@ -31,15 +36,33 @@ type Step<T> =
 impl<E: EventSourced> EffectBuilder<E> {
     /// Finishes the effect with a call for which the command waits. The events are committed before
     /// the call is made. See [`Effect::wait_for`].
-    pub fn wait_for<C: Command, A: Command, R>(mut self, input: A) -> Effect<E, R>
+    pub fn wait_for<C: Command, A: Command, R>(self, input: A) -> Effect<E, R>
     where
         E: Handle<Resumed<C, A>>,
     {
+        self.wait(C::NAME, call::<E, Resumed<C, A>, A>(&input))
+    }
+
+    /// Finishes the effect with an ask for whose answer the command waits. The events are committed
+    /// before it is sent. See [`Effect::ask`].
+    pub fn ask<F: Handle<A>, C: Command, A: Command, R>(
+        self,
+        key: impl AsRef<str>,
+        input: A,
+    ) -> Effect<E, R>
+    where
+        E: Handle<Answered<C, A>>,
+    {
+        let then = Then { command: Answered::<C, A>::NAME.to_owned(), version: 1 };
+        let then = check_known::<E, Answered<C, A>>().map(|()| then);
+        self.wait(C::NAME, delivery::<F, A>(key.as_ref(), &input, Some(then)))
+    }
+
+    fn wait<R>(mut self, command: &str, work: SystemRequest) -> Effect<E, R> {
         let waiter =
-            Waiter { command: C::NAME.to_owned(), is_exclusive: true, ..Waiter::default() };
-        let requests = &mut self.effect.requests;
-        requests.push(call::<E, Resumed<C, A>, A>(&input));
-        requests.push(SystemRequest::Await(Box::new(waiter)));
+            Waiter { command: command.to_owned(), is_exclusive: true, ..Waiter::default() };
+        let wait = SystemRequest::Await(Box::new(Wait { waiter, command: None }));
+        self.effect.requests.extend([work, wait]);
         Effect { effect: self.effect, reply: ReplySource::Elsewhere }
     }
 }
@@ -71,11 +94,32 @@ impl<E: EventSourced, R> Effect<E, R> {
         Effect::nothing().wait_for::<C, A, R>(input)
     }
 
-    /// Lets other commands run while this one [waits](Self::wait_for) for its call. The handler of
-    /// [`Resumed`] must then expect another state. Has no effect on a command that does not wait.
+    /// Sends a command to the entity of kind `F` with this key, and lets the command `C` wait for
+    /// the answer. This entity then handles [`Answered<C, A>`](Answered), whose reply goes to the
+    /// caller of `C`. That handler may wait again.
+    ///
+    /// The ask is a [delivery](Self::deliver): it is executed exactly once, after this entity's
+    /// earlier deliveries to the same receiver. Retries of `C`, and this entity's other commands,
+    /// behave as in [`wait_for`](Self::wait_for).
+    ///
+    /// If entities wait for each other in a cycle, one of the asks is not executed, and ends with
+    /// [`DeliveryError::Cycle`](crate::entities::DeliveryError::Cycle).
+    ///
+    /// Write `Effect::ask::<Wallet, _, _>(key, input)`. If several commands send `A`, name this
+    /// one: `Effect::ask::<Wallet, Post, _>(key, input)`.
+    pub fn ask<F: Handle<A>, C: Command, A: Command>(key: impl AsRef<str>, input: A) -> Self
+    where
+        E: Handle<Answered<C, A>>,
+    {
+        Effect::nothing().ask::<F, C, A, R>(key, input)
+    }
+
+    /// Lets other commands run while this one waits for its [call](Self::wait_for) or its
+    /// [answer](Self::ask). The handler that continues it must then expect another state. Has no
+    /// effect on a command that does not wait.
     pub fn interleave(mut self) -> Self {
-        if let Some(waiter) = self.effect.waiter() {
-            waiter.is_exclusive = false;
+        if let Some(wait) = self.effect.wait() {
+            wait.waiter.is_exclusive = false;
         }
         self
     }

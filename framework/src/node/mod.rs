@@ -9,7 +9,7 @@
 //! | `lineage` | the lineage of the node's data, and resuming paused work |
 //! | `stamp` | the check that a standalone node has its own, current snapshot store |
 
-mod activity;
+mod access;
 mod assemble;
 mod builder;
 pub(crate) mod client;

@@ -5,7 +5,11 @@ use duractor_journal::EntityId;
 use super::Node;
 use crate::{
     codec::command::Command,
-    entity::{effect::Handle, error::AskError},
+    entity::{
+        caller::{CommandError, TryAsk},
+        effect::Handle,
+        error::AskError,
+    },
     runtime::entity_ref::Ask,
     services::{
         broker::Sources,
@@ -45,5 +49,18 @@ impl<E: Handle<C>, C: Command> Ask<E, C> {
         let (shared, id) = (self.entity.kind.shared.clone(), self.entity.id.clone());
         let reply = self.committed().await?;
         Ok((reply, token_of(&shared, &id).await))
+    }
+}
+
+impl<E: Handle<C>, C: Command<Reply = Result<T, X>>, T, X> TryAsk<Ask<E, C>> {
+    /// Sends the command, and returns its successful reply with a token, like
+    /// [`Ask::with_token`].
+    ///
+    /// # Errors
+    ///
+    /// Fails exactly if the command does.
+    pub async fn with_token(self) -> Result<(T, ConsistencyToken), CommandError<X>> {
+        let (reply, token) = self.0.with_token().await?;
+        Ok((reply.map_err(CommandError::Rejected)?, token))
     }
 }

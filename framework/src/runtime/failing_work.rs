@@ -115,6 +115,14 @@ impl ShardFailures {
         self.lock().extract_if(all, |(_, key), _| !keep(*key)).for_each(drop);
     }
 
+    /// Returns the last error of a delivery or its outcome, if that was rejected.
+    pub(crate) fn rejection(&self, entity: &EntityId, delivery: u64) -> Option<String> {
+        let failures = self.lock();
+        let keys = [WorkKey::Delivery(delivery), WorkKey::Outcome(delivery)];
+        let mut all = keys.into_iter().filter_map(|key| failures.get(&(entity.clone(), key)));
+        all.find(|it| it.work.rejections > 0).map(|it| it.work.error.clone())
+    }
+
     /// Returns the number of commands that were rejected, and the oldest `limit` of them.
     pub(crate) fn rejected(&self, limit: usize) -> (Vec<FailingWork>, usize) {
         let failures = self.lock();

@@ -23,6 +23,7 @@ pub(crate) mod imported_work;
 pub(crate) mod inbound;
 pub(crate) mod kind;
 pub(crate) mod lineage_watch;
+pub(crate) mod live;
 pub(crate) mod mailbox;
 pub(crate) mod memory_budget;
 pub(crate) mod metrics;

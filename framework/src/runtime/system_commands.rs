@@ -17,7 +17,8 @@ use crate::{
         error::AskError,
         event_sourced::EventSourced,
         system_state::{
-            Origin, Reserved, SystemRequest, SystemState, activities::Stop, retry::Retry,
+            Origin, Reserved, SystemRequest, SystemState, activities::Stop, outbox::KeptOutcome,
+            retry::Retry,
         },
     },
     runtime::mailbox::EntityRegistry,
@@ -260,6 +261,63 @@ impl SystemCommand for Note {
 
     fn reply(self) -> Option<()> {
         Some(())
+    }
+}
+
+/// Stores the outcome of a pending delivery, which the entity then handles as separate work. With
+/// `if_unsent`, that happens only while the delivery is behind another. Returns whether it has.
+pub(crate) async fn keep_outcome(
+    kind: &Arc<EntityRegistry>,
+    id: &EntityId,
+    number: u64,
+    outcome: KeptOutcome,
+    if_unsent: bool,
+) -> Result<bool, AskError> {
+    let decide = move |meta: &SystemState| {
+        let (_, head) = meta.queue_of(number)?;
+        (head != number || !if_unsent).then(|| writing(Reserved::OutcomeKept { number, outcome }))
+    };
+    change(kind, id, decide).await
+}
+
+/// Returns the effect that writes one system event.
+pub(crate) fn writing(event: Reserved) -> ErasedEffect {
+    ErasedEffect { requests: vec![SystemRequest::Write(event)], ..ErasedEffect::default() }
+}
+
+/// Carries out the effect that `decide` returns for the system state. Returns whether there was one.
+pub(crate) async fn change(
+    kind: &Arc<EntityRegistry>,
+    id: &EntityId,
+    decide: impl FnOnce(&SystemState) -> Option<ErasedEffect> + Send + 'static,
+) -> Result<bool, AskError> {
+    offer(kind, id, Change { decide: Some(Box::new(decide)), effect: None, acts: false }, None)?
+        .await
+}
+
+struct Change {
+    decide: Option<ReadSystemState<Option<ErasedEffect>>>,
+    effect: Option<ErasedEffect>,
+    acts: bool,
+}
+
+impl SystemCommand for Change {
+    type Reply = bool;
+    const NAME: &'static str = "(change)";
+    const IS_MANAGEMENT: bool = true;
+    const IS_USE: bool = false;
+
+    fn inspect(&mut self, meta: &SystemState) {
+        self.effect = self.decide.take().and_then(|decide| decide(meta));
+        self.acts = self.effect.is_some();
+    }
+
+    fn handle(&mut self, _: &dyn DynEntity, _: &dyn DynState, _: &Context) -> ErasedEffect {
+        self.effect.take().unwrap_or_default()
+    }
+
+    fn reply(self) -> Option<bool> {
+        Some(self.acts)
     }
 }
 

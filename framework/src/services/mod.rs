@@ -5,6 +5,7 @@
 
 pub mod activity;
 pub mod actor;
+mod asks;
 pub(crate) mod backup;
 pub(crate) mod batch;
 pub mod broker;
@@ -60,6 +61,7 @@ pub(crate) fn all() -> Services {
         Box::<backup::BackupService>::default(),
         Box::new(tier::TierService),
         Box::<activity::ActivityService>::default(),
+        Box::new(asks::AskService),
         Box::new(workflow::WorkflowService),
         Box::<recheck::RecheckService>::default(),
         #[cfg(test)]

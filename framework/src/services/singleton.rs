@@ -37,7 +37,7 @@ use crate::{
     runtime::{
         entity_ref::EntityRef,
         error::NodeError,
-        node_context::{NodeContext, OwnershipGuard, Shard},
+        node_context::{NodeContext, NodeSlot, OwnershipGuard, Shard},
         service::{Declarations, Service, Starting, Startup},
         supervisor::{Root, keep},
     },
@@ -308,6 +308,11 @@ impl Singleton {
         }
     }
 
+    /// Returns the slot of the running node, or an empty one if that is gone.
+    pub(crate) fn node_slot(&self) -> NodeSlot {
+        self.shared.upgrade().map(|shared| shared.node.clone()).unwrap_or_default()
+    }
+
     /// Returns the context for another run, with a new token.
     pub(crate) fn next_run(&self) -> Self {
         let run = self.begun.fetch_add(1, Relaxed) + 1;
@@ -387,7 +392,7 @@ impl Singleton {
     /// # Errors
     ///
     /// Returns [`AskError::ShuttingDown`] if the node has shut down and been dropped.
-    pub(crate) fn node(&self) -> Result<Arc<NodeContext>, AskError> {
+    pub(crate) fn shared(&self) -> Result<Arc<NodeContext>, AskError> {
         self.shared.upgrade().ok_or(AskError::ShuttingDown)
     }
 

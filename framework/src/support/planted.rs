@@ -117,6 +117,10 @@ duractor_journal::planted_bugs! {
         SeatNeverExpires,
         /// The retry of a command that waits for a call is handled as a new command.
         RetryCallsAgain,
+        /// The retry of a command that waits for another entity asks that entity again.
+        RetryAsksAgain,
+        /// An attempt that has ended can still emit live output.
+        StaleAttemptEmits,
         /// Each continuation of a workflow derives its idempotency keys from a new seed.
         KeysReseeded,
         /// A workflow's steps that wait for a later batch are taken for a change of its code.

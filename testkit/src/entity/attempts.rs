@@ -65,6 +65,7 @@ where
         Some(AttemptFault::Repeated) => {
             let copy = A::decode(A::VERSION, &input.encode()?)?;
             let _ = run(copy, attempt.clone()).await;
+            duractor::testing::restart_output(&attempt);
             run(input, attempt).await
         }
     }

@@ -123,8 +123,8 @@ impl<E: EventSourced> Harness<E> {
         }
         let on = |check| self.off.is_on(check);
         let command = if on(Check::Commands) { checks::command(&command)? } else { command };
-        let key = key.unwrap_or(self.observer.id.key());
-        let entity = self.node.entity::<F>(key).map_err(|error| error.to_string())?;
+        let key = key.unwrap_or(self.observer.id.local_key());
+        let entity = self.observer.reference::<F>(&self.node, key)?;
         let (task, coming) = self.send(adjust(entity.ask(command)));
         let happened = self.finish(task).await?;
         Ok(CommandResult { happened, reply_rx: RefCell::new(coming), reply: OnceCell::new() })
@@ -266,6 +266,6 @@ async fn start<E: EventSourced>(
     let started = builder.start().await;
     let node = started.map_err(|error| format!("failed to start the node: {error}"))?;
     duractor::testing::mute_metrics(&node);
-    let entity = node.entity::<E>(observer.id.key()).map_err(|error| error.to_string())?;
+    let entity = observer.reference(&node, observer.id.local_key())?;
     Ok((node, entity))
 }

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duractor::{
-    Command, EntityId, Event, EventSourced, Journal, Seq,
+    Command, Event, EventSourced, Journal, Seq,
     activity::{ActivityError, ActivitySettings, Attempt},
     storage::SnapshotStore,
     testing::snapshot_image,
 };
-use duractor_journal::{AppendBatch, NewEvent, ShardId, Term};
+use duractor_journal::{AppendBatch, NewEvent, ShardId, Tenant, Term};
 use duractor_snapshot::{Retention, Snapshot};
 use tokio::runtime::Handle;
 
@@ -38,6 +38,7 @@ const BATCH: usize = 1024;
 #[must_use = "the test kit does not run until `start` is called"]
 pub struct EntityTestKitBuilder<E: EventSourced> {
     entity: Arc<E>,
+    tenant: Tenant,
     key: String,
     seed: u64,
     kinds: Vec<Register>,
@@ -61,6 +62,7 @@ impl<E: EventSourced> EntityTestKitBuilder<E> {
         let register = registers(entity.clone());
         Self {
             entity,
+            tenant: Tenant::DEFAULT,
             key: "test".to_owned(),
             seed: 0,
             kinds: vec![register],
@@ -76,6 +78,16 @@ impl<E: EventSourced> EntityTestKitBuilder<E> {
     /// Sets the entity's key. Defaults to `"test"`.
     pub fn key(self, key: impl Into<String>) -> Self {
         Self { key: key.into(), ..self }
+    }
+
+    /// Puts the entity, and every other that the test names by its key, in a tenant.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the name is not that of a [`Tenant`].
+    #[track_caller]
+    pub fn tenant(self, name: &str) -> Self {
+        Self { tenant: Tenant::new(name).expect("invalid tenant"), ..self }
     }
 
     /// Sets the seed for the node's randomness, such as the jitter of restart delays. Defaults
@@ -257,7 +269,7 @@ impl<E: EventSourced> EntityTestKitBuilder<E> {
     }
 
     async fn begin(self) -> Result<Harness<E>, String> {
-        let id = EntityId::new(E::KIND, &self.key).map_err(|error| error.to_string())?;
+        let id = self.tenant.entity_id(E::KIND, &self.key).map_err(|error| error.to_string())?;
         let sim = SimEnv::new(self.seed);
         let (stores, env) = (Stores::new(), sim.env());
         let observer = Observer { entity: self.entity, id, stores, env, same: self.same };

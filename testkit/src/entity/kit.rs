@@ -6,7 +6,7 @@ use std::{future::Future, time::Duration};
 use duractor::{
     Command, EventSourced, Handle, Node, Seq, Timestamp, entities::Ask, testing::inspect,
 };
-use duractor_journal::{EntityId, EventRecord};
+use duractor_journal::{EventRecord, Tenant};
 use tokio::runtime::Runtime;
 
 use super::{
@@ -116,8 +116,9 @@ impl<E: EventSourced> EntityTestKit<E> {
     pub fn delete(&mut self) -> StepResult<E> {
         let bench = &mut self.bench;
         step!(self, async {
-            let entity = bench.node.entity::<E>(bench.observer.id.key());
-            let deleted = async { entity?.delete().await }.await;
+            let entity =
+                bench.observer.reference::<E>(&bench.node, bench.observer.id.local_key())?;
+            let deleted = entity.delete().await;
             deleted.map_err(|error| format!("failed to delete the entity: {error}"))?;
             bench.step().await
         })
@@ -224,7 +225,7 @@ impl<E: EventSourced> EntityTestKit<E> {
     #[must_use]
     #[track_caller]
     pub fn events(&self) -> Vec<E::Event> {
-        self.events_of::<E>(self.bench.observer.id.key())
+        self.events_of::<E>(self.bench.observer.id.local_key())
     }
 
     /// Returns all events of any entity on this node, including those deleted during the test.
@@ -244,7 +245,9 @@ impl<E: EventSourced> EntityTestKit<E> {
     }
 
     async fn records_of<F: EventSourced>(&self, key: &str) -> Result<Vec<EventRecord>, String> {
-        let id = EntityId::new(F::KIND, key).map_err(|error| error.to_string())?;
+        let id = Tenant::of(&self.bench.observer.id)
+            .entity_id(F::KIND, key)
+            .map_err(|error| error.to_string())?;
         self.bench.observer.stores.records(&id, Seq::ZERO).await
     }
 
@@ -258,7 +261,7 @@ impl<E: EventSourced> EntityTestKit<E> {
     #[track_caller]
     pub fn state_of<F: EventSourced>(&self, key: &str) -> F::State {
         step!(self, async {
-            let entity = self.bench.node.entity::<F>(key).map_err(|error| error.to_string())?;
+            let entity = self.bench.observer.reference::<F>(&self.bench.node, key)?;
             let encode = |state: &F::State, _| postcard::to_stdvec(state);
             let encoded = inspect(&entity, encode).await.map_err(|error| error.to_string())?;
             decode_state(&encoded.map_err(|error| error.to_string())?)

@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use duractor::{
     AskError, EntityId, EntityRef, Env, EventSourced, Node, Seq,
+    tenant::Tenant,
     testing::{inspect, quiet, register_shared},
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -40,6 +41,15 @@ pub(super) struct Observer<E: EventSourced> {
 }
 
 impl<E: EventSourced> Observer<E> {
+    /// Returns a node's reference to an entity of the same tenant.
+    pub(super) fn reference<F: EventSourced>(
+        &self,
+        node: &Node,
+        key: &str,
+    ) -> Result<EntityRef<F>, String> {
+        node.tenant(Tenant::of(&self.id)).entity(key).map_err(|error| error.to_string())
+    }
+
     /// Returns the state of a running entity.
     pub(super) async fn observe(&self, entity: &EntityRef<E>) -> Result<ObservedState, AskError> {
         let same = self.same;
@@ -57,7 +67,7 @@ impl<E: EventSourced> Observer<E> {
             quiet(Node::builder("")).env(self.env.clone()).journal(view()).snapshots(view());
         let started = register_shared(builder, self.entity.clone()).start().await;
         let node = started.map_err(|error| error.to_string())?;
-        let entity = node.entity::<E>(self.id.key()).map_err(|error| error.to_string())?;
+        let entity = self.reference(&node, self.id.local_key())?;
         let seen = self.observe(&entity).await.map_err(|error| error.to_string());
         node.kill().await;
         seen

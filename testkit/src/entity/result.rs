@@ -41,7 +41,7 @@ impl<E: EventSourced> StepResult<E> {
     pub fn deliveries<F: Handle<C>, C: Command>(&self) -> Vec<(String, C)> {
         let all = self.records.iter().filter_map(delivery);
         let of = all.filter(|(to, (command, _, _))| to.kind() == F::KIND && command == C::NAME);
-        of.map(|(to, kept)| (to.key().to_owned(), decoded(&kept))).collect()
+        of.map(|(to, kept)| (to.local_key().to_owned(), decoded(&kept))).collect()
     }
 
     /// Returns the name, due time and command of each [reminder](duractor::Effect::remind_at) that

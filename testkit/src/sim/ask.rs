@@ -67,7 +67,7 @@ impl<E: EventSourced> SimEntity<E> {
     /// because it only receives deliveries.
     pub fn watch(&self) {
         let (inner, kind, key) = (&self.world.inner, E::KIND, &self.key);
-        if let Err(error) = inner.subjects.of::<E>(key) {
+        if let Err(error) = inner.subjects.of::<E>(&self.world.tenant, key) {
             inner.violated(format!("failed to watch {kind}/{key}: {error}"));
         }
     }
@@ -120,7 +120,7 @@ impl<E: EventSourced> SimEntity<E> {
         let inner = &self.world.inner;
         // Commands sent by invariants are not checked.
         inner.recorder.add("commands_asked", u64::from(!inner.is_ending()));
-        let subject = inner.subjects.of::<E>(&self.key)?;
+        let subject = inner.subjects.of::<E>(&self.world.tenant, &self.key)?;
         let payload = command.encode().map_err(AskError::Codec)?;
         let began = inner.notes.tick();
         let (number, request) = subject.begin::<C>(began, payload.clone());
@@ -245,7 +245,7 @@ impl<E: EventSourced> RetryState<'_, E> {
         self.asked = found.as_ref().map(|(process, _)| process.node);
         let Some((process, node)) = found else { return Err(AskError::ShuttingDown) };
         let command = C::decode(C::VERSION, &self.payload).map_err(AskError::Codec)?;
-        let entity = node.entity::<E>(&self.entity.key)?;
+        let entity = node.tenant(self.entity.world.tenant.clone()).entity::<E>(&self.entity.key)?;
         self.no_dedup = settings(&entity).dedup_count == 0;
         let ask = entity.ask(command).request_id(self.request.clone()).timeout(ATTEMPT_TIMEOUT);
         match inner.call(&process, ATTEMPT_TIMEOUT + GRACE_PERIOD, ask.into_future()).await {

@@ -43,7 +43,7 @@ impl Inner {
         let before = disk.failed_syncs();
         disk.inject(rule.clone());
         self.broken.lock().failing.insert(id);
-        World { inner: self.clone() }.spawn(async move {
+        World::new(self).spawn(async move {
             let end = Instant::now() + SYNC_FAILURE_TIMEOUT;
             while disk.failed_syncs() == before && !inner.is_ending() && Instant::now() < end {
                 sleep(POLL_INTERVAL).await;

@@ -169,7 +169,7 @@ async fn script(inner: &Arc<Inner>, test: &Script<'_>) {
     let result = tokio::select! {
         biased;
         () = inner.recorder.until_violated() => return,
-        result = timeout(within, test(World { inner: inner.clone() })) => result,
+        result = timeout(within, test(World::new(inner))) => result,
     };
     match result {
         Ok(None) => {}

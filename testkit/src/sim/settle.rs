@@ -54,7 +54,7 @@ pub(super) async fn await_replicated(inner: &Arc<Inner>) {
 /// Spawns tasks that check the `always` invariants until the run ends.
 pub(super) fn always(inner: &Arc<Inner>) {
     for (name, invariant) in inner.setup.always.clone() {
-        let world = World { inner: inner.clone() };
+        let world = World::new(inner);
         let looked_at = world.clone();
         world.spawn(async move {
             let inner = &looked_at.inner;
@@ -128,7 +128,7 @@ pub(super) async fn check(inner: &Arc<Inner>) -> Result<u64, String> {
 async fn holds(inner: &Arc<Inner>, name: &str, invariant: &Invariant) -> Result<(), String> {
     let (end, within) = (Instant::now() + HOLDS_WITHIN, inner.setup.ends_within);
     loop {
-        let looked = timeout(within, untraced(invariant(World { inner: inner.clone() }))).await;
+        let looked = timeout(within, untraced(invariant(World::new(inner)))).await;
         let looked = looked
             .map_err(|_| format!("V: {name}: the invariant did not return within {within:?}"))?;
         let Err(what) = looked else { return Ok(()) };

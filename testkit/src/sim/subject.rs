@@ -13,7 +13,7 @@ use bytes::Bytes;
 use duractor::{
     AskError, Command, EntityRef, Event, EventSourced, Handle, Node, RequestId, testing,
 };
-use duractor_journal::{EntityId, EventRecord, Seq};
+use duractor_journal::{EntityId, EventRecord, Seq, Tenant};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
@@ -25,17 +25,21 @@ use super::history::{
 /// Rust types, each of which is a subject of its own.
 #[derive(Default)]
 pub(super) struct Subjects {
-    all: Mutex<BTreeMap<String, BTreeMap<&'static str, Known>>>,
+    all: Mutex<BTreeMap<(String, Tenant), Known>>,
 }
 
-/// An entity as a `Subject`, and as `Any` for downcasting to its type.
-type Known = (Arc<dyn Subject>, Arc<dyn Any + Send + Sync>);
+/// An entity by its Rust type: as a `Subject`, and as `Any` for downcasting to that type.
+type Known = BTreeMap<&'static str, (Arc<dyn Subject>, Arc<dyn Any + Send + Sync>)>;
 
 impl Subjects {
-    pub(super) fn of<E: EventSourced>(&self, key: &str) -> Result<Arc<TypedSubject<E>>, AskError> {
-        let id = EntityId::new(E::KIND, key)?;
+    pub(super) fn of<E: EventSourced>(
+        &self,
+        tenant: &Tenant,
+        key: &str,
+    ) -> Result<Arc<TypedSubject<E>>, AskError> {
+        let id = tenant.entity_id(E::KIND, key)?;
         let mut all = self.all.lock();
-        let types = all.entry(id.to_string()).or_default();
+        let types = all.entry((id.to_string(), tenant.clone())).or_default();
         let version = types.len();
         let of = types.entry(type_name::<E>()).or_insert_with(|| {
             let of = Arc::new(TypedSubject::<E> { id, version, commands: Mutex::default() });
@@ -206,6 +210,6 @@ impl<E: EventSourced> Subject for TypedSubject<E> {
 
 impl<E: EventSourced> TypedSubject<E> {
     fn entity(&self, node: &Node) -> Result<EntityRef<E>, AskError> {
-        node.entity::<E>(self.id.key())
+        node.tenant(Tenant::of(&self.id)).entity(self.id.local_key())
     }
 }

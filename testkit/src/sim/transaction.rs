@@ -37,7 +37,7 @@ impl SimTransaction {
     /// Panics if the application has no such entity.
     pub fn ask<E: Handle<C>, C: Command>(&mut self, key: &str, command: C) -> ReplyKey<C> {
         self.world.entity::<E>(key).watch();
-        match self.node.entity::<E>(key) {
+        match self.node.tenant(self.world.tenant.clone()).entity::<E>(key) {
             Ok(entity) => {
                 self.shards.insert(entity.id().shard(self.world.inner.setup.shards));
                 self.deduplicates &= settings(&entity).dedup_count > 0;

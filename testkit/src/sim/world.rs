@@ -16,7 +16,7 @@ use duractor::{
     Client, Node, NodeBuilder,
     cluster::{Cluster, ClusterError},
 };
-use duractor_journal::{NodeId, Timestamp};
+use duractor_journal::{NodeId, Tenant, Timestamp};
 use futures_util::{FutureExt, future::BoxFuture};
 use parking_lot::Mutex;
 use tokio::{
@@ -56,6 +56,8 @@ pub(super) const SEGMENT_BYTES: u64 = 64 << 10;
 #[derive(Clone)]
 pub struct World {
     pub(super) inner: Arc<Inner>,
+    /// The tenant of the keys that this handle is given.
+    pub(super) tenant: Tenant,
 }
 
 pub(super) struct Inner {
@@ -287,11 +289,27 @@ impl Site for Inner {
         let (version, upgraded) = upgraded.unzip();
         let program = version.and_then(|it| it.split('.').next()?.parse().ok());
         self.place(process.node).sim().set_program(program.unwrap_or(1));
-        upgraded.as_ref().unwrap_or(&self.setup.app)(builder, &World { inner: self.clone() })
+        upgraded.as_ref().unwrap_or(&self.setup.app)(builder, &World::new(self))
     }
 }
 
 impl World {
+    pub(super) fn new(inner: &Arc<Inner>) -> Self {
+        Self { inner: inner.clone(), tenant: Tenant::DEFAULT }
+    }
+
+    /// Returns a handle whose [entities](Self::entity), commands, transactions and
+    /// [clients](Self::clients) are in a tenant. The final checks cover them like any others.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the name is not that of a [`Tenant`].
+    #[must_use]
+    #[track_caller]
+    pub fn tenant(&self, name: &str) -> Self {
+        Self { tenant: Tenant::new(name).expect("invalid tenant"), ..self.clone() }
+    }
+
     // ----- accessors
 
     /// Returns the seed of this run.
@@ -327,8 +345,8 @@ impl World {
 
     /// Returns a node, with its entities, singletons, locks and so on, or `None` while it is down.
     ///
-    /// The final checks do not cover commands sent to it directly; use [`entity`](Self::entity) for
-    /// that.
+    /// The final checks do not cover commands sent to it directly; use [`entity`](Self::entity) and
+    /// [`tenant`](Self::tenant) for that.
     ///
     /// # Panics
     ///

@@ -16,7 +16,7 @@ fn escaped(text: &str) -> Option<char> {
     let (triples, _) = text.as_bytes().as_chunks::<3>();
     let digit = |byte: u8| char::from(byte).to_digit(16);
     let byte = |&[percent, high, low]: &[u8; 3]| {
-        Some((digit(high)? * 16 + digit(low)?) as u8).filter(|_| percent == b'%')
+        (percent == b'%').then_some((digit(high)? * 16 + digit(low)?) as u8)
     };
     let bytes: Vec<_> = triples.iter().take(3).map_while(byte).collect();
     let character = bytes.utf8_chunks().next()?.valid().chars().next()?;

@@ -115,9 +115,14 @@ impl Call {
             }
             Argument::Field(name) => quote!(__command.#name),
             Argument::Borrowed(name) => quote!(&__command.#name),
+            Argument::Unstored => quote!(__unstored),
             Argument::LookedUp => quote_spanned!(self.span()=> __value),
         });
         let function = &self.function;
-        quote_spanned!(self.span()=> Self::#function(#(#arguments),*))
+        let call = quote_spanned!(self.span()=> Self::#function(#(#arguments),*));
+        match self.arguments.contains(&Argument::Unstored) {
+            true => quote_spanned!(self.span()=> __context.unstored(|__unstored| #call)),
+            false => call,
+        }
     }
 }

@@ -10,7 +10,7 @@ use syn::{
 
 use super::{
     reply::Reply,
-    types::{Types, arguments, is_named, text},
+    types::{Types, arguments, is_named, mentions, text},
 };
 use crate::{
     attrs::{Attrs, Place},
@@ -53,6 +53,7 @@ pub(super) enum Argument {
     Borrowed(Ident),
     /// The result of the lookup.
     LookedUp,
+    Unstored,
 }
 
 /// A call of a function in the block.
@@ -113,6 +114,18 @@ impl Method {
                     return Err(Error::new_spanned(attr, text));
                 }
                 Argument::LookedUp
+            } else if let Some(attr) = take(&mut input.attrs, "unstored").pop() {
+                if !matches!(&*input.ty, Type::Reference(it) if it.mutability.is_some()) {
+                    return Err(Error::new_spanned(
+                        &input.ty,
+                        "borrow an unstored value as `&mut T`",
+                    ));
+                }
+                if arguments.contains(&Argument::Unstored) {
+                    let text = "a command can have one unstored value; put both in one struct";
+                    return Err(Error::new_spanned(attr, text));
+                }
+                Argument::Unstored
             } else if let Some(argument) = borrowed(&input.ty, types)? {
                 if argument == Argument::State && arguments.contains(&argument) {
                     let text = "another parameter already borrows the state; remove the `&` from \
@@ -169,6 +182,23 @@ impl Method {
 }
 
 impl Definition {
+    /// Rejects a struct that would hide a trait, or a type among those that the block has `used`.
+    pub(super) fn check_name(&self, used: &[&Type]) -> Result<()> {
+        let ident = &self.ident;
+        let hidden = if ident == "Send" || ident == "Sync" {
+            "hide the trait"
+        } else if self.derives.is_empty() && used.iter().any(|ty| mentions(ty, ident)) {
+            "clash with the type"
+        } else {
+            return Ok(());
+        };
+        let text = format!(
+            "this command's struct would {hidden} `{ident}`; give it another name with \
+             `#[command(type = {ident}Command)]`, which keeps the method and the stored name"
+        );
+        Err(Error::new(ident.span(), text))
+    }
+
     fn take(function: &mut ImplItemFn, inputs: Vec<PatType>, reply: &Reply) -> Result<Self> {
         let method = &function.sig.ident;
         let default = pascal_case(method);
@@ -285,6 +315,10 @@ fn borrowed(ty: &Type, types: &Types) -> Result<Option<Argument>> {
             "a handler cannot change the state; take `&{state}`, return `Self::persist(event)`, \
              and change the state in `apply`"
         ),
+        Type::Reference(it) if it.mutability.is_some() => {
+            "a handler can change only a value that is never stored; mark it with `#[unstored]`"
+                .to_owned()
+        }
         Type::Reference(it) if text(&it.elem) == state => return Ok(Some(Argument::State)),
         Type::Reference(it) if is_named(&it.elem, "Context") => return Ok(Some(Argument::Context)),
         Type::Reference(_) | Type::ImplTrait(_) => owned,
@@ -295,7 +329,11 @@ fn borrowed(ty: &Type, types: &Types) -> Result<Option<Argument>> {
 
 fn is_call_result(ty: &Type) -> bool {
     matches!(
-        (is_named(ty, "Finished"), is_named(ty, "Resumed"), arguments(ty).len()),
+        (
+            is_named(ty, "Finished"),
+            is_named(ty, "Resumed") || is_named(ty, "Answered"),
+            arguments(ty).len()
+        ),
         (true, _, 1) | (_, true, 2)
     )
 }

@@ -61,6 +61,12 @@ pub(crate) fn expand(arguments: TokenStream, item: TokenStream) -> Result<TokenS
         }
         true
     });
+    let definitions = || methods.iter().flat_map(|method| &method.definition);
+    let fields = definitions().flat_map(|it| &it.fields).map(|field| &field.ty);
+    let replies = methods.iter().map(|method| &method.reply.ty);
+    let used =
+        Vec::from_iter(fields.chain(replies).chain([&*block.self_ty, &types.state, &types.event]));
+    errors.extend(definitions().filter_map(|it| it.check_name(&used).err()));
     if !errors.is_empty() {
         return Ok(errors.into_iter().map(Error::into_compile_error).collect());
     }

@@ -1,7 +1,7 @@
 //! Recognition of types by their syntax.
 
 use quote::ToTokens;
-use syn::{GenericArgument, PathArguments, PathSegment, Type};
+use syn::{GenericArgument, Ident, PathArguments, PathSegment, Type};
 
 /// The types of an entity's state and events.
 pub(super) struct Types {
@@ -32,6 +32,16 @@ pub(super) fn arguments(ty: &Type) -> Vec<&Type> {
         _ => None,
     });
     types.collect()
+}
+
+/// Returns whether a type or one of its arguments has this name without a path, other than as the
+/// command of an `Outcome`.
+pub(super) fn mentions(ty: &Type, name: &Ident) -> bool {
+    match ty {
+        Type::Path(it) if it.path.segments.len() == 1 && it.path.segments[0].ident == *name => true,
+        Type::Tuple(it) => it.elems.iter().any(|ty| mentions(ty, name)),
+        _ => !is_named(ty, "Outcome") && arguments(ty).into_iter().any(|ty| mentions(ty, name)),
+    }
 }
 
 /// Returns the type with another first generic argument.

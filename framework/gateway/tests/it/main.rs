@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod browsers;
 mod commands;
 mod common;
 mod idempotency;

@@ -469,6 +469,7 @@ mod runtime_tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[expect(clippy::disallowed_methods, reason = "the test needs real threads")]
     async fn blocked_application_holds_back_commands_but_not_the_journal() {
         let config = |node| {
             let listen = "127.0.0.1:0".parse().unwrap();

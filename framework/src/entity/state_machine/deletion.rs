@@ -8,7 +8,7 @@ use duractor_journal::Seq;
 use super::{Halt, Rules, StateMachine, kept::Written};
 use crate::entity::{
     erased_effect::ErasedEffect,
-    system_state::{Origin, Reserved, SystemRequest},
+    system_state::{Origin, Reserved, SystemRequest, is_reserved},
 };
 
 /// Returns whether a batch with this marker deletes the entity.
@@ -47,6 +47,33 @@ impl StateMachine {
         pending.is_some_and(|pending| pending.then.is_none())
     }
 
+    /// Returns the marker with which the batch of a command must end, if any.
+    pub(super) fn plan_marker(
+        &self,
+        rules: &Rules,
+        effect: &mut ErasedEffect,
+    ) -> Result<Option<Written>, Halt> {
+        if self.stays_absent(rules, effect) {
+            return self.encode_system_event(rules, Reserved::Absent {}).map(Some);
+        }
+        self.plan_deletion(rules, effect)
+    }
+
+    /// Returns whether a new entity writes a batch that only receives a command or serves a wait.
+    fn stays_absent(&self, rules: &Rules, effect: &ErasedEffect) -> bool {
+        use SystemRequest::{Await, Call, Deliver, Remind};
+        let count = |is: fn(&&SystemRequest) -> bool| effect.requests.iter().filter(is).count();
+        self.context.is_unborn()
+            && effect.events.is_empty()
+            && !effect.delete
+            && (self.context.origin.is_some() || !effect.requests.is_empty())
+            && count(|it| matches!(it, Deliver { .. } | Call { .. } | Remind { .. }))
+                == count(|it| matches!(it, Await(_)))
+            && !(rules.settings.multi_site
+                || is_reserved(rules.entity.kind())
+                || rules.has_older_member())
+    }
+
     /// Completes an effect that deletes the entity, and returns the marker with which the effect's
     /// batch must end, if any.
     pub(super) fn plan_deletion(
@@ -67,7 +94,7 @@ impl StateMachine {
             .requests
             .iter()
             .any(|it| matches!(it, SystemRequest::Deliver { .. } | SystemRequest::Call { .. }));
-        // Any batch makes a new entity exist, even one that only delivers or receives a command.
+        // The batch would otherwise make a new entity exist.
         let is_first = self.context.is_unborn() && (delivers || self.context.origin.is_some());
         let marker = self.marker(rules, (effect.delete, creates || is_first), delivers)?;
         if deletes(marker.as_ref()) {

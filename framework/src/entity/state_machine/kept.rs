@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use duractor_journal::{
-    EntityId, JournalError, NewEvent, Request, Seq, Timestamp, check::bytes_of,
+    EntityId, JournalError, NewEvent, Request, Seq, ShardId, Timestamp, check::bytes_of,
 };
 
 use super::{Halt, Rules, StateMachine, pipeline::ReplyKind, reject};
@@ -31,19 +31,19 @@ impl StateMachine {
     pub(super) fn reply_if_duplicate(&self, envelope: &mut BoxEnvelope) -> Option<ReplyKind> {
         let options = envelope.options();
         let origin = options.origin.as_ref()?;
-        // The sender retried while the first attempt is stashed, and that attempt suffices.
-        if self.is_stashed(origin) {
-            let entity = self.context.entity.clone();
-            let waiting = self.stash.as_ref().map_or(0, |stash| stash.len());
-            envelope.reject(AskError::Busy { entity, waiting });
-            return Some(ReplyKind::Read);
-        }
         match self.meta.classify(origin) {
-            DedupResult::New => {}
             DedupResult::Repeat(reply) => {
                 envelope.repeat(reply);
                 return Some(ReplyKind::Repeat);
             }
+            // The sender retried while the first attempt is stashed, and that attempt suffices.
+            _ if self.is_stashed(origin) => {
+                let entity = self.context.entity.clone();
+                let waiting = self.stash.as_ref().map_or(0, |stash| stash.len());
+                envelope.reject(AskError::Busy { entity, waiting });
+                return Some(ReplyKind::Read);
+            }
+            DedupResult::New => {}
             DedupResult::TooEarly => {
                 envelope.reject(AskError::Busy { entity: self.context.entity.clone(), waiting: 1 });
                 return Some(ReplyKind::Read);
@@ -91,6 +91,12 @@ impl StateMachine {
             Denied::Limit(what, limit) => self.limit(what, limit),
             Denied::Error(error) => Halt::Refuse(error),
         })?;
+        let is_new = |it: &_| matches!(it, Reserved::Waiting { .. } | Reserved::CallPlaced { .. });
+        if granted.iter().any(is_new) && rules.has_older_member() {
+            let reason = "asks between entities, and the keys and priorities of calls, need cluster \
+                          level 10; upgrade all members";
+            return Err(Halt::Refuse(AskError::unavailable(ShardId(0), reason)));
+        }
         self.check_backlogs(rules, &granted, is_accepted)?;
         Ok(granted)
     }
@@ -204,8 +210,10 @@ impl StateMachine {
         seq: Seq,
         at: Timestamp,
     ) {
-        if matches!(event, Reserved::Answered {} | Reserved::Absent {}) {
-            return self.context.note_answer(seq);
+        match event {
+            Reserved::Answered {} => return self.context.note_answer(seq),
+            Reserved::Absent {} => return self.context.answered = (seq, Seq::ZERO),
+            _ => {}
         }
         self.apply_marker(rules, &event, seq);
         self.meta.inherit(&event, &stored.metadata);

@@ -38,21 +38,26 @@ use duractor_journal::{
 };
 use tokio::time::Instant;
 
-pub(crate) use self::transact::{Offer, Undecided};
 use self::{
     capacity::{BacklogState, Warnings},
     pipeline::{PendingReply, Pipeline, Released, ReplyKind},
     requests::Surroundings,
-    stash::{DEFERRED, LOOKING_UP, Stash},
+    stash::{LOOKING_UP, Stash},
     timers::Timers,
     transact::TentativeCommand,
-    waiting::Wait,
+    waiting::Completion,
     window::DedupWindow,
+};
+pub(crate) use self::{
+    stash::DEFERRED,
+    transact::{Offer, Undecided},
 };
 use crate::{
     codec::CodecError,
     codec::{Schema, escape::has_ignorable},
     entity::{
+        activity_result::resumed_by,
+        answer::answered_by,
         backlog::Backlogs,
         context::Context,
         erased::{BoxEntity, BoxState, Events},
@@ -64,6 +69,8 @@ use crate::{
         system_state::{Reserved, SystemState, activities::CallKey},
     },
 };
+
+type Rejection = dyn Fn(&EntityId, u64) -> Option<String> + Send + Sync;
 
 /// The behavior, settings and limits shared by all entities of a kind.
 pub(crate) struct Rules {
@@ -80,6 +87,12 @@ pub(crate) struct Rules {
     pub(crate) replica: Box<dyn Fn() -> Replica + Send + Sync>,
     /// Returns the node's part in remembering requests for this long.
     pub(crate) surroundings: Box<dyn Fn(Duration) -> Surroundings + Send + Sync>,
+    /// Returns the last error of an entity's delivery, if that or its outcome was rejected.
+    pub(crate) rejection: Box<Rejection>,
+    /// The commands that another command can continue.
+    waiting: Vec<&'static str>,
+    /// Whether one of them asks another entity.
+    asks: bool,
     warnings: Warnings,
     /// The event names, interned once.
     names: Vec<(&'static str, Arc<str>)>,
@@ -91,7 +104,12 @@ impl Rules {
         let names = entity.event_schemas().iter().map(|s| (s.name, s.name.into())).collect();
         let (backlogs, warnings) = Default::default();
         let generations = BTreeMap::new();
+        let commands = entity.command_schemas();
+        let waiting = commands.iter().filter_map(|it| resumed_by(it.name).or(answered_by(it.name)));
         Self {
+            rejection: Box::new(|_, _| None),
+            waiting: waiting.collect(),
+            asks: commands.iter().any(|it| answered_by(it.name).is_some()),
             entity,
             settings,
             limits,
@@ -103,6 +121,20 @@ impl Rules {
             warnings,
             names,
         }
+    }
+
+    fn may_wait(&self, command: &str) -> bool {
+        self.waiting.contains(&command)
+    }
+
+    /// Returns whether an outcome that has to wait is [kept](Reserved::OutcomeKept).
+    pub(crate) fn keeps_outcomes(&self) -> bool {
+        self.asks && !self.has_older_member()
+    }
+
+    /// Returns whether a member's release has less than cluster level 10.
+    fn has_older_member(&self) -> bool {
+        (self.surroundings)(Duration::ZERO).has_older_member
     }
 
     fn name(&self, name: &'static str) -> Arc<str> {
@@ -186,7 +218,7 @@ struct Outcome {
     draft: Option<(PendingBatch, usize)>,
     effect: ErasedEffect,
     snapshot: Option<Bytes>,
-    wait: Wait,
+    completion: Completion,
 }
 
 impl Outcome {
@@ -195,7 +227,7 @@ impl Outcome {
         effect: ErasedEffect,
         snapshot: Option<Bytes>,
     ) -> Self {
-        Self { draft, effect, snapshot, wait: Wait::default() }
+        Self { draft, effect, snapshot, completion: Completion::Replies }
     }
 }
 
@@ -406,8 +438,9 @@ impl StateMachine {
         self.set_metadata(envelope.options().metadata.clone());
         let entity = self.context.entity.clone();
         let looked = catch_unwind(AssertUnwindSafe(|| {
-            let effect = envelope.handle(&*rules.entity, &*self.state, &self.context);
-            if effect.changes_nothing() {
+            let context = self.context.clone();
+            let effect = envelope.handle(&*rules.entity, &*self.state, &context);
+            if effect.changes_nothing() && !context.unstored.is_used() {
                 envelope.settle(&*self.state);
             } else {
                 envelope.reject(AskError::NotARead { entity: entity.clone() });
@@ -434,14 +467,14 @@ impl StateMachine {
         if envelope.is_step() {
             return (self.step(rules, now, envelope, id), self.take_unstashed());
         }
-        if let Some(number) = self.awaited_call(&*envelope) {
-            return (self.join_call(number, envelope, id.as_ref()), unstashed);
+        if let Some(awaited) = self.awaited_by(&*envelope) {
+            return (self.join_wait(rules, awaited, envelope, id.as_ref()), unstashed);
         }
         if let Some(what) = self.reply_without_handler(rules, &mut envelope, id.as_ref()) {
             return (self.reply(what, envelope), unstashed);
         }
         if self.must_defer(&*envelope) {
-            return (self.defer(envelope), unstashed);
+            return (self.defer(rules, envelope), unstashed);
         }
         let lease_read = envelope.options().lease_read && !self.lacks_lease;
         let decide = || self.decide(rules, now, envelope.as_mut(), id);
@@ -449,28 +482,37 @@ impl StateMachine {
         let decision = match decided {
             Err(panic) => Decision::Crashed(envelope, panic_text(panic.as_ref())),
             Ok(Err(halt)) => self.halt(envelope, halt),
-            Ok(Ok(Outcome { draft, mut effect, snapshot, wait })) => {
+            Ok(Ok(Outcome { draft, mut effect, snapshot, completion })) => {
                 if effect.unstash {
                     unstashed = self.unstash(effect.ranks.as_ref());
                 }
                 let read = if lease_read { ReplyKind::LeaseRead } else { ReplyKind::Read };
                 let what = draft.as_ref().map_or(read, |(_, bytes)| ReplyKind::Write(*bytes));
-                let mut envelope = self.begin_waiting(&wait, envelope);
-                if let Some(stashed) = envelope.take_if(|_| effect.stash) {
-                    let mut rank = effect.ranks.as_ref().map_or(0, |ranks| *ranks.start());
-                    let stash = self.stash.get_or_insert_default();
-                    if let Some(begin) = effect.lookup.take() {
-                        (stash.lookup, stash.is_looking_up) = (Some(begin(&*rules.entity)), true);
-                        rank = LOOKING_UP;
+                let envelope = match completion {
+                    Completion::Replies | Completion::Resumes { .. } => Some(envelope),
+                    Completion::Waits { next, .. } => self.begin_waiting(next, envelope),
+                    Completion::Stashed => {
+                        self.stash(rules, envelope, &mut effect);
+                        None
                     }
-                    stash.push(stashed, rank);
-                }
+                };
                 self.hold(what, envelope, effect, snapshot);
-                self.end_waiting(wait);
+                self.end_waiting(completion);
                 draft.map_or(Decision::Held, |(draft, _)| Decision::Submit(draft))
             }
         };
         (decision, unstashed)
+    }
+
+    /// Stashes a command, and begins its lookup if it has one.
+    fn stash(&mut self, rules: &Rules, envelope: BoxEnvelope, effect: &mut ErasedEffect) {
+        let mut rank = effect.ranks.as_ref().map_or(0, |ranks| *ranks.start());
+        let stash = self.stash.get_or_insert_default();
+        if let Some(begin) = effect.lookup.take() {
+            (stash.lookup, stash.is_looking_up) = (Some(begin(&*rules.entity)), true);
+            rank = LOOKING_UP;
+        }
+        stash.push(envelope, rank);
     }
 
     /// Replies to a command that does not need to reach its handler.
@@ -491,7 +533,7 @@ impl StateMachine {
         if known.is_some() {
             return known;
         }
-        // The command has been consumed, and nothing connects it with its call any more.
+        // The command has been consumed, and nothing connects it with its wait any more.
         if envelope.is_waiting() {
             envelope.reject(AskError::Lost { entity: self.context.entity.clone() });
             return Some(ReplyKind::Repeat);
@@ -538,7 +580,7 @@ impl StateMachine {
         !self.saving
             && settings.snapshot_every.is_some_and(|n| since >= n)
             // A snapshot would make an entity exist that has only answered requests.
-&& (ahead > 0 || !self.context.is_unborn())
+            && (ahead > 0 || !self.context.is_unborn())
     }
 
     fn limit(&self, what: &'static str, limit: usize) -> Halt {

@@ -8,19 +8,25 @@ use std::{
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
-use crate::entity::{erased_effect::BoxEnvelope, system_state::Origin};
+use crate::entity::{
+    erased_effect::BoxEnvelope,
+    system_state::{Origin, waits::Awaited},
+};
 
 /// A command's [rank](crate::entity::erased_effect::ErasedEffect::ranks), and its number.
 type Key = (u64, u64);
 
 /// The rank of the command that continues after its lookup. Handlers choose only lower ranks.
 pub(super) const LOOKING_UP: u64 = DEFERRED - 1;
-/// The rank of the commands that wait for another command's call or lookup.
-pub(super) const DEFERRED: u64 = (1 << 63) - 1;
+/// The rank of the commands that wait for another command's wait or lookup.
+pub(crate) const DEFERRED: u64 = (1 << 63) - 1;
 
-/// Returns the rank of the commands that wait for the reply which follows from this call.
-pub(super) fn rank_of_call(number: u64) -> u64 {
-    1 << 63 | number
+/// Returns the rank of the commands that wait for the reply which follows from this work.
+pub(super) fn rank_of(awaited: Awaited) -> u64 {
+    match awaited {
+        Awaited::Call(number) => 2 << 62 | number,
+        Awaited::Ask(number) => 3 << 62 | number,
+    }
 }
 
 /// The stashed commands. Only unstashing visits all of them.

@@ -144,7 +144,7 @@ impl StateMachine {
         (envelope, id): (BoxEnvelope, Option<RequestId>),
         (mut command, ready): (BoxEnvelope, ReadySender),
     ) -> Decision {
-        if self.is_held() || self.meta.exclusive_call().is_some() {
+        if self.is_held() || self.meta.waits().exclusive().is_some() {
             let considered = self.considering.as_ref().and_then(|it| it.request.as_ref());
             let same = considered.is_some_and(|request| Some(&request.id) == id.as_ref());
             return self.stop(envelope, if same { Stopped::UnderWay } else { Stopped::Conflict });
@@ -229,7 +229,7 @@ impl StateMachine {
             set_reply::<Prepare>(&mut envelope, &Promise::Prepared { number, reply });
             return self.reply(ReplyKind::Repeat, envelope);
         }
-        if self.considering.is_some() || self.meta.exclusive_call().is_some() {
+        if self.considering.is_some() || self.meta.waits().exclusive().is_some() {
             return self.stop(envelope, Stopped::Conflict);
         }
         let proposed = self.propose(rules, now, &mut command);
@@ -374,7 +374,12 @@ impl StateMachine {
         self.context.request_id = None;
         self.context.origin = None;
         let proposed = catch_unwind(AssertUnwindSafe(|| {
-            let mut effect = command.handle(&*rules.entity, &*self.state, &self.context);
+            let context = self.context.clone();
+            let mut effect = command.handle(&*rules.entity, &*self.state, &context);
+            if context.unstored.is_used() {
+                let (entity, what) = (context.entity, "unstored state");
+                return Err(Halt::Refuse(AskError::NotInTransaction { entity, what }));
+            }
             if effect.veto {
                 command.settle(&*self.state);
                 return Ok(Proposal::Veto(command.encode_reply().map_err(codec)?));

@@ -1,9 +1,9 @@
-//! Commands that wait for a call or a lookup, and the commands that wait for those.
+//! Commands that wait for a call, an answer or a lookup, and the commands that wait for those.
 //!
-//! The system state records which command waits for a call, so that a retry joins the call instead
-//! of making another. The batch that ends the call also stores that command's request id or delivery
-//! number with the reply, after which a retry is an ordinary duplicate. The callers themselves wait
-//! in the stash, under ranks of their own.
+//! The system state records which command waits for which work, so that a retry joins the wait
+//! instead of beginning another. The batch that ends the work also stores that command's request id
+//! or delivery number with the reply, after which a retry is an ordinary duplicate. The callers
+//! themselves wait in the stash, under ranks of their own.
 
 use std::sync::Arc;
 
@@ -16,10 +16,10 @@ use super::{
     kept::Written,
     pipeline::ReplyKind,
     requests::reused_id,
-    stash::{DEFERRED, LOOKING_UP, rank_of_call},
+    stash::{DEFERRED, LOOKING_UP, rank_of},
 };
 use crate::{
-    codec::CodecError,
+    codec::{CodecError, command::retag_reply},
     entity::{
         context::Context,
         erased::{DynEntity, DynState},
@@ -27,53 +27,75 @@ use crate::{
         error::AskError,
         request::{Fields, differs},
         system_state::{
-            DedupResult, Origin, Reserved,
-            activities::{Sender, Waiter},
+            Call, DedupResult, Origin, Reserved, SystemRequest,
+            waits::{Awaited, Sender, Wait, Waiter},
         },
     },
 };
 
-/// The waits that one command begins and ends. It does both if a command waits for a further call.
-#[derive(Default)]
-pub(super) struct Wait {
-    pub(super) begins: bool,
-    /// The number of the new call, once it is assigned.
-    next: Option<u64>,
-    /// The call that ends, and the command that has waited for it.
-    ends: Option<(u64, Arc<Waiter>)>,
-    /// The reply to that command, unless there is none or it cannot be encoded.
-    reply: Option<Bytes>,
+/// The size of the largest command that is stored with its wait for a call.
+const MAX_COMMAND_BYTES: usize = 256 << 10;
+
+/// A wait that a command ends.
+type Ended = (Awaited, Arc<Wait>);
+
+/// What becomes of a command once its handler has run.
+pub(super) enum Completion {
+    /// It gets its reply.
+    Replies,
+    /// It is handled again later.
+    Stashed,
+    /// It waits. If it is the result of other work, the callers who waited for that keep waiting.
+    Waits { next: Awaited, ended: Option<Awaited> },
+    /// It is the result of awaited work, and its reply goes to the command that has waited.
+    Resumes { ended: Awaited, wait: Arc<Wait>, reply: Option<Bytes> },
 }
 
-impl Wait {
-    /// Returns the command that gets its reply now.
-    fn answered(&self) -> Option<&Waiter> {
-        self.ends.as_ref().filter(|_| !self.begins).map(|(_, waiter)| &**waiter)
-    }
-
-    pub(super) fn note_call(&mut self, granted: &[Reserved]) {
-        self.next = granted.iter().find_map(|event| match event {
-            Reserved::CallAwaited { number, .. } => Some(*number),
+impl Completion {
+    pub(super) fn of(effect: &ErasedEffect, granted: &[Reserved], ended: Option<Ended>) -> Self {
+        let next = granted.iter().find_map(|event| match event {
+            Reserved::CallAwaited { number, .. } => Some(Awaited::Call(*number)),
+            Reserved::Waiting { awaited, .. } => Some(*awaited),
             _ => None,
         });
+        match (next, ended) {
+            _ if effect.stash => Self::Stashed,
+            (Some(next), ended) => Self::Waits { next, ended: ended.map(|it| it.0) },
+            (None, Some((ended, wait))) => Self::Resumes { ended, wait, reply: None },
+            (None, None) => Self::Replies,
+        }
     }
 
-    /// Takes the reply to a `Resumed`, and tags it as the reply to the command that has waited.
+    /// Returns whether the command's batch records that the work of its origin is done.
+    pub(super) fn completes(&self, origin: &Origin) -> bool {
+        match self {
+            Self::Replies | Self::Resumes { .. } => true,
+            Self::Waits { .. } => !origin.wants_reply(),
+            Self::Stashed => false,
+        }
+    }
+
+    /// Returns the command that gets its reply now, after it has waited.
+    fn waiter(&self) -> Option<&Waiter> {
+        if let Self::Resumes { wait, .. } = self { Some(&wait.waiter) } else { None }
+    }
+
+    /// Takes the reply to that command from the one that continues it.
     pub(super) fn take_reply(&mut self, resumed: &dyn Envelope) {
-        let Some(waiter) = self.answered().filter(|_| resumed.has_handler()) else { return };
-        let retag = |reply: Bytes| {
-            let (_, untagged) = postcard::take_from_bytes::<&str>(&reply).ok()?;
-            Some([&postcard::to_stdvec(&waiter.command).ok()?, untagged].concat().into())
-        };
-        let warn = |error: &CodecError| {
-            let command = &waiter.command;
-            tracing::warn!(command, %error, "a command has waited for a call, but gets no reply");
-        };
-        self.reply = resumed.encode_reply().inspect_err(warn).ok().and_then(retag);
+        let Self::Resumes { wait, reply, .. } = self else { return };
+        let command = &wait.waiter.command;
+        match resumed.has_handler().then(|| resumed.encode_reply()) {
+            Some(Ok(encoded)) => *reply = retag_reply(&encoded, command),
+            Some(Err(error)) => {
+                tracing::warn!(command, %error, "a command has waited, but gets no reply");
+            }
+            None => {}
+        }
     }
 
+    /// Returns that reply, unless there is none or it cannot be encoded.
     pub(super) fn reply(&self) -> Option<Bytes> {
-        self.reply.clone()
+        if let Self::Resumes { reply, .. } = self { reply.clone() } else { None }
     }
 }
 
@@ -87,100 +109,112 @@ fn sender(options: &Options) -> Option<Sender> {
     }
 }
 
-fn is_ask(envelope: &dyn Envelope) -> bool {
+fn has_caller(envelope: &dyn Envelope) -> bool {
     !envelope.is_accepted_work() && !envelope.options().is_tell
 }
 
-/// Commands that wait for a call.
+/// Commands that wait for a call or an answer.
 impl StateMachine {
-    /// Completes the record of a command that waits, and finds the command that this one answers.
+    /// Completes the record of a command that waits, and returns the wait that this one ends.
     pub(super) fn plan_wait(
         &self,
-        envelope: &dyn Envelope,
-        id: Option<&RequestId>,
+        rules: &Rules,
+        (envelope, encoded, id): (&dyn Envelope, Option<Call>, Option<&RequestId>),
         effect: &mut ErasedEffect,
-    ) -> Result<Wait, Halt> {
-        let options = envelope.options();
-        let mut wait = Wait::default();
-        if let Some(Origin::Activity { number, failed: None, .. }) = options.origin.as_deref() {
-            if !effect.stash {
-                let waiter = self.meta.calls().get(number).and_then(|call| call.waiter.clone());
-                wait.ends = waiter.map(|waiter| (*number, waiter));
-            } else if effect.lookup.is_none() && self.meta.exclusive_call() == Some(*number) {
-                let entity = self.context.entity.clone();
-                let reason = "it stashed the result of an exclusive call, which no other command \
-                              could unstash";
-                return Err(Halt::Refuse(AskError::Crashed { entity, reason: reason.to_owned() }));
-            }
+    ) -> Result<Option<Ended>, Halt> {
+        let (options, waits) = (envelope.options(), self.meta.waits());
+        let ends = options.origin.as_deref().and_then(Origin::ends);
+        let ended = ends.and_then(|awaited| Some((awaited, waits.get(awaited)?.clone())));
+        let fail = |reason: &str| {
+            let (entity, reason) = (self.context.entity.clone(), reason.to_owned());
+            Err(Halt::Refuse(AskError::Crashed { entity, reason }))
+        };
+        if effect.stash && effect.lookup.is_none() && ends.is_some() && ends == waits.exclusive() {
+            return fail(
+                "it stashed the result of an exclusive wait, which no other command could unstash",
+            );
         }
-        let Some(waiter) = effect.waiter() else { return Ok(wait) };
-        let command = wait.ends.as_ref().map_or(envelope.name(), |(_, earlier)| &earlier.command);
-        if waiter.command != command {
-            let missing = format!("Resumed<{command}, _>");
+        let is_ask =
+            |it: &[_; 2]| matches!(it, [SystemRequest::Deliver { .. }, SystemRequest::Await(_)]);
+        let is_ask = effect.requests.array_windows().any(is_ask);
+        let Some(Wait { waiter, command }) = effect.wait() else { return Ok(ended) };
+        let earlier = ended.as_ref().map(|(_, wait)| &**wait);
+        let name = earlier.map_or(envelope.name(), |it| &it.waiter.command);
+        if waiter.command != name {
+            let missing = format!("{}<{name}, _>", if is_ask { "Answered" } else { "Resumed" });
             let kind = self.context.entity.kind();
             return Err(Halt::Refuse(AskError::unknown_command(kind, &missing)));
         }
-        (waiter.sender, waiter.digest) = match &wait.ends {
-            Some((_, earlier)) => (earlier.sender.clone(), earlier.digest.clone()),
+        (waiter.sender, waiter.digest) = match earlier {
+            Some(Wait { waiter, .. }) => (waiter.sender.clone(), waiter.digest.clone()),
             None if !options.wants_reply() => (None, None),
             None => (sender(options), id.and_then(RequestId::digest).map(str::to_owned)),
         };
-        waiter.metadata.clone_from(self.context.metadata.entries());
-        Ok(Wait { begins: true, ..wait })
+        *command = earlier.map_or(encoded, |it| it.command.clone());
+        if is_ask && command.is_none() {
+            return fail("it asks another entity, but the command that waits is not stored");
+        } else if !is_ask {
+            command.take_if(|it| it.payload.len() > MAX_COMMAND_BYTES || rules.has_older_member());
+            waiter.metadata.clone_from(self.context.metadata.entries());
+        }
+        Ok(ended)
     }
 
-    /// Sets aside a command that has made its call. Returns it if no caller needs its reply.
+    /// Sets aside a command that has begun to wait. Returns it if no caller needs its reply.
     pub(super) fn begin_waiting(
         &mut self,
-        wait: &Wait,
+        next: Awaited,
         mut envelope: BoxEnvelope,
     ) -> Option<BoxEnvelope> {
-        let Some(number) = wait.next else { return Some(envelope) };
         if !envelope.options().wants_reply() {
             envelope.repeat(None);
             return Some(envelope);
         }
         let waiting = Waiting { command: envelope, entity: self.context.entity.clone() };
-        self.stash.get_or_insert_default().push(Box::new(waiting), rank_of_call(number));
+        self.stash.get_or_insert_default().push(Box::new(waiting), rank_of(next));
         None
     }
 
-    /// Returns the call for which an earlier attempt of this command waits.
-    pub(super) fn awaited_call(&self, envelope: &dyn Envelope) -> Option<u64> {
+    /// Returns the work for which an earlier attempt of this command waits.
+    pub(super) fn awaited_by(&self, envelope: &dyn Envelope) -> Option<Awaited> {
         let options = envelope.options();
-        let number = self.meta.awaited_call(|| sender(options))?;
+        let awaited = self.meta.waits().of_sender(|| sender(options))?;
+        let is_overlooked = match awaited {
+            Awaited::Call(_) => planted!(RetryCallsAgain),
+            Awaited::Ask(_) => planted!(RetryAsksAgain),
+        };
         // One attempt of a delivery suffices, and it never expires.
         let is_stashed = options.origin.as_deref().is_some_and(|origin| self.is_stashed(origin));
-        (!is_stashed && !planted!(RetryCallsAgain)).then_some(number)
+        (!is_stashed && !is_overlooked).then_some(awaited)
     }
 
-    /// Lets a retry wait for the call of an earlier attempt.
-    pub(super) fn join_call(
+    /// Lets a retry wait for the work of an earlier attempt.
+    pub(super) fn join_wait(
         &mut self,
-        number: u64,
+        rules: &Rules,
+        awaited: Awaited,
         envelope: BoxEnvelope,
         id: Option<&RequestId>,
     ) -> Decision {
-        let is_other = |waiter: &Waiter| {
-            waiter.command != envelope.name()
-                || differs(waiter.digest.as_deref(), id.and_then(RequestId::digest))
+        let is_other = |wait: &Arc<Wait>| {
+            wait.waiter.command != envelope.name()
+                || differs(wait.waiter.digest.as_deref(), id.and_then(RequestId::digest))
         };
-        if self.meta.calls().get(&number).and_then(|it| it.waiter.as_deref()).is_some_and(is_other)
-        {
+        if self.meta.waits().get(awaited).is_some_and(is_other) {
             let error = reused_id(envelope.name());
             return self.reject(envelope, error);
         }
-        self.set_aside(envelope, Some(number), rank_of_call(number))
+        self.set_aside(rules, envelope, Some(awaited), rank_of(awaited))
     }
 
     /// Returns the completion of a delivery that has waited, still without its reply.
     pub(super) fn waiting_delivery(
         &self,
         rules: &Rules,
-        wait: &Wait,
+        completion: &Completion,
     ) -> Result<Option<(Written, Origin)>, Halt> {
         let Some(Sender::Delivery { from, number }) =
-            wait.answered().and_then(|it| it.sender.clone())
+            completion.waiter().and_then(|it| it.sender.clone())
         else {
             return Ok(None);
         };
@@ -197,28 +231,33 @@ impl StateMachine {
     pub(super) fn waiting_request(
         &self,
         rules: &Rules,
-        wait: &Wait,
+        completion: &Completion,
         events: &[NewEvent],
     ) -> Option<Request> {
-        let Waiter { sender: Some(Sender::Request(id)), digest, .. } = wait.answered()? else {
+        let Waiter { sender: Some(Sender::Request(id)), digest, .. } = completion.waiter()? else {
             return None;
         };
         let id = digest.as_ref().map_or_else(|| id.clone(), |digest| id.bind(digest));
-        let request = Request { id, reply: wait.reply().unwrap_or_default() };
+        let request = Request { id, reply: completion.reply().unwrap_or_default() };
         let fits = self.check_size(rules, Some(&request), events).is_ok();
         Some(if fits { request } else { Request { reply: Bytes::new(), ..request } })
     }
 
-    /// Replies to the callers that have waited for a call, or lets them wait for the next one.
-    pub(super) fn end_waiting(&mut self, wait: Wait) {
-        let (Some((number, _)), Some(stash)) = (wait.ends, &mut self.stash) else { return };
-        let callers = stash.take_ranks(&(rank_of_call(number)..=rank_of_call(number)));
-        if let Some(next) = wait.next {
-            return callers.into_iter().for_each(|it| stash.push(it, rank_of_call(next)));
+    /// Replies to the callers that have waited, or lets them wait for the next work.
+    pub(super) fn end_waiting(&mut self, completion: Completion) {
+        let (Completion::Resumes { ended, .. } | Completion::Waits { ended: Some(ended), .. }) =
+            completion
+        else {
+            return;
+        };
+        let Some(stash) = &mut self.stash else { return };
+        let callers = stash.take_ranks(&(rank_of(ended)..=rank_of(ended)));
+        if let Completion::Waits { next, .. } = completion {
+            return callers.into_iter().for_each(|it| stash.push(it, rank_of(next)));
         }
         for mut caller in callers {
-            match &wait.reply {
-                Some(reply) => caller.recall(reply),
+            match completion.reply() {
+                Some(reply) => caller.recall(&reply),
                 None if caller.options().origin.is_some() => caller.repeat(None),
                 None => {
                     caller.reject(AskError::AlreadyExecuted { entity: self.context.entity.clone() })
@@ -229,31 +268,54 @@ impl StateMachine {
     }
 }
 
-/// Commands that wait for another command's call or lookup.
+/// Commands that wait for another command's wait or lookup.
 impl StateMachine {
-    /// Returns whether a command or a timer must wait for a lookup or for an exclusive call.
+    /// Returns whether a command or a timer must wait for a lookup or for an exclusive wait.
     pub(crate) fn must_defer(&self, envelope: &dyn Envelope) -> bool {
-        let is_other = |call| {
-            let origin = envelope.options().origin.as_deref();
-            !matches!(origin, Some(Origin::Activity { number, .. }) if *number == call)
-        };
+        let ends = || envelope.options().origin.as_deref().and_then(Origin::ends);
         (self.stash.as_ref().is_some_and(|stash| stash.is_looking_up)
-            || self.meta.exclusive_call().is_some_and(is_other))
+            || self.meta.waits().exclusive().is_some_and(|awaited| ends() != Some(awaited)))
             && (envelope.has_handler() || envelope.fired_timer().is_some())
     }
 
-    /// Sets such a command aside.
-    pub(crate) fn defer(&mut self, envelope: BoxEnvelope) -> Decision {
-        self.set_aside(envelope, self.meta.exclusive_call(), DEFERRED)
+    /// Sets such a command aside. An outcome could hold up an ask to the same entity, so it returns
+    /// to its task with `Busy`, to be [kept](Reserved::OutcomeKept) first.
+    pub(crate) fn defer(&mut self, rules: &Rules, envelope: BoxEnvelope) -> Decision {
+        if let Some(Origin::Outcome { number, .. }) = envelope.options().origin.as_deref()
+            && rules.keeps_outcomes()
+            && self.meta.outbox().is_some_and(|outbox| !outbox.outcomes().contains_key(number))
+        {
+            let entity = self.context.entity.clone();
+            return self.reject(envelope, AskError::Busy { entity, waiting: 1 });
+        }
+        self.set_aside(rules, envelope, self.meta.waits().exclusive(), DEFERRED)
     }
 
-    /// Stashes a command that waits for a call or a lookup. An ask fails instead if the call is
-    /// unlikely to end without an operator.
-    fn set_aside(&mut self, envelope: BoxEnvelope, call: Option<u64>, rank: u64) -> Decision {
-        if let Some(call) = call.and_then(|number| self.meta.calls().get(&number))
-            && let Some(reason) = call.last_rejection().filter(|_| is_ask(&*envelope))
-        {
-            let (entity, activity) = (self.context.entity.clone(), call.input.command.clone());
+    /// Stashes a command that waits. One with a caller fails instead if the awaited work is unlikely
+    /// to end without an operator.
+    fn set_aside(
+        &mut self,
+        rules: &Rules,
+        envelope: BoxEnvelope,
+        awaited: Option<Awaited>,
+        rank: u64,
+    ) -> Decision {
+        let rejection =
+            awaited.filter(|_| has_caller(&*envelope)).and_then(|awaited| match awaited {
+                Awaited::Call(number) => {
+                    let call = self.meta.calls().get(&number)?;
+                    Some((call.last_rejection()?, call.input.command.clone()))
+                }
+                Awaited::Ask(number) => {
+                    let ask = self.meta.outbox()?.pending().get(&number)?;
+                    Some((
+                        (rules.rejection)(&self.context.entity, number)?,
+                        ask.call.command.clone(),
+                    ))
+                }
+            });
+        if let Some((reason, activity)) = rejection {
+            let entity = self.context.entity.clone();
             return self.reject(envelope, AskError::Blocked { entity, activity, reason });
         }
         self.stash.get_or_insert_default().push(envelope, rank);
@@ -263,7 +325,7 @@ impl StateMachine {
     /// Takes the oldest command that no longer has to wait.
     pub(crate) fn next_deferred(&mut self) -> Option<BoxEnvelope> {
         let stash = self.stash.as_mut().filter(|stash| !stash.is_looking_up)?;
-        let last = if self.meta.exclusive_call().is_some() { LOOKING_UP } else { DEFERRED };
+        let last = if self.meta.waits().exclusive().is_some() { LOOKING_UP } else { DEFERRED };
         stash.pop(&(LOOKING_UP..=last))
     }
 
@@ -277,7 +339,7 @@ impl StateMachine {
     }
 }
 
-/// A command that has made its call. No later error may claim that it has had no effect, because
+/// A command that has begun to wait. No later error may claim that it has had no effect, because
 /// its sender would then send it again.
 struct Waiting {
     command: BoxEnvelope,

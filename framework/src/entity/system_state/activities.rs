@@ -3,11 +3,14 @@
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use bytes::Bytes;
-use duractor_journal::{EntityId, RequestId, Timestamp};
+use duractor_journal::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{Section, call::Call, timetable::Timetable};
-use crate::{entity::call_options::CallOptions, support::counted::Counted};
+use crate::{
+    entity::call_options::{CallOptions, Place},
+    support::counted::Counted,
+};
 
 /// The name of a call that no activity executes. It is due only once it is stopped, usually with
 /// [`Stop::Answered`]. A command waits for such a call in order to get its reply from a later one.
@@ -15,6 +18,9 @@ pub(crate) const PROMISE: &str = "(promise)";
 
 /// The start of a call's last error if its entity has rejected the result. This text is stored.
 pub(crate) const REJECTED: &str = "the entity cannot handle the result";
+
+/// The start of a call's last error if the attempt has chosen its retry's delay. This text is stored.
+pub(crate) const DELAYED: &str = "the outside system asks for a delay";
 
 /// An idempotency key.
 pub(crate) type CallKey = [u8; 16];
@@ -35,10 +41,7 @@ pub(crate) struct PendingCall {
     pub(crate) stop: Option<Stop>,
     /// Cleared when the entity is deleted.
     pub(crate) wants_result: bool,
-    /// The command that waits for the result. It is stored separately.
-    #[serde(skip)]
-    pub(crate) waiter: Option<Arc<Waiter>>,
-    /// They are stored separately too.
+    /// They are stored separately.
     #[serde(skip)]
     pub(crate) details: Option<Box<Details>>,
 }
@@ -52,31 +55,14 @@ pub(crate) struct Details {
 }
 
 impl PendingCall {
+    pub(crate) fn options(&self) -> CallOptions {
+        self.details.as_ref().map(|details| details.options).unwrap_or_default()
+    }
+
     /// Returns the call's last error if it says that the entity has rejected a result.
     pub(crate) fn last_rejection(&self) -> Option<String> {
         self.last_error.clone().filter(|error| error.starts_with(REJECTED))
     }
-}
-
-/// A command that waits for a call. This type is stored, so its fields must stay in this order.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Waiter {
-    /// The command's name.
-    pub(crate) command: String,
-    /// Whether the entity's other commands wait too.
-    pub(crate) is_exclusive: bool,
-    /// The identity of the command, if it can arrive again.
-    pub(crate) sender: Option<Sender>,
-    /// The digest of the request, if its caller gave one.
-    pub(crate) digest: Option<String>,
-    pub(crate) metadata: BTreeMap<String, String>,
-}
-
-/// The identity by which a retry of a command is recognized. This type is stored.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) enum Sender {
-    Request(RequestId),
-    Delivery { from: EntityId, number: u64 },
 }
 
 /// The reason why a call gets no further attempt. This type is stored.
@@ -114,12 +100,6 @@ pub(crate) struct Activities {
     pub(super) last: u64,
     pub(super) pending: BTreeMap<u64, Counted<PendingCall>>,
     pub(super) timetable: Timetable,
-    /// The numbers of the calls for which commands wait, by their senders.
-    pub(super) awaited: BTreeMap<Sender, u64>,
-    /// How many calls have a waiter, with or without a sender.
-    pub(super) waiting: usize,
-    /// The call for which all of the entity's commands wait.
-    pub(super) exclusive: Option<u64>,
 }
 
 impl Activities {
@@ -134,12 +114,11 @@ impl Activities {
         Section::Activities { last: self.last, pending: pending.collect() }
     }
 
-    /// Returns the section for the waiting commands, if there are any.
-    pub(super) fn waiters(&self) -> Option<Section> {
-        let all = self.pending.iter();
-        let all = all.filter_map(|(number, call)| Some((*number, call.waiter.as_deref()?.clone())));
-        let waiters: Vec<_> = all.collect();
-        (!waiters.is_empty()).then_some(Section::Waiters { waiters })
+    /// Returns the section for the calls' places, if any has one.
+    pub(super) fn places(&self) -> Option<Section> {
+        let all = self.pending.iter().map(|(number, call)| (*number, call.options().place));
+        let places: Vec<_> = all.filter(|(_, place)| *place != Place::default()).collect();
+        (!places.is_empty()).then_some(Section::CallPlaces { places })
     }
 
     /// Returns the section for the calls' details, if there are any.
@@ -156,44 +135,25 @@ impl Activities {
         }
     }
 
-    pub(super) fn add_waiter(&mut self, number: u64, waiter: Waiter) {
-        let Some(call) = self.pending.get_mut(&number) else { return };
-        if waiter.is_exclusive && call.wants_result {
-            self.exclusive = Some(number);
-        }
-        self.awaited.extend(waiter.sender.clone().map(|sender| (sender, number)));
-        self.waiting += usize::from(call.waiter.replace(Arc::new(waiter)).is_none());
-    }
-
-    pub(super) fn end(&mut self, number: u64) {
-        self.exclusive.take_if(|exclusive| *exclusive == number);
-        // The command may wait for another call by now.
-        if let Some(waiter) = self.remove(number).and_then(|call| call.waiter)
-            && let Some(sender) = &waiter.sender
-            && self.awaited.get(sender) == Some(&number)
-        {
-            self.awaited.remove(sender);
-        }
+    pub(super) fn place(&mut self, number: u64, place: Place) {
+        self.change_details(number, |it| it.options.place = place.or(it.options.place));
     }
 
     /// Keeps the results of the pending calls from the entity, which is deleted.
     pub(super) fn drop_results(&mut self) {
         self.pending.values_mut().for_each(|call| call.wants_result = false);
-        self.exclusive = None;
     }
 
     fn insert(&mut self, number: u64, call: PendingCall) {
         if call.stop.is_some() || call.input.command != PROMISE {
             self.timetable.insert((call.due, number), call.revision);
         }
-        self.waiting += usize::from(call.waiter.is_some());
         self.pending.insert(number, Counted(call));
     }
 
-    fn remove(&mut self, number: u64) -> Option<PendingCall> {
+    pub(super) fn remove(&mut self, number: u64) -> Option<PendingCall> {
         let Counted(call) = self.pending.remove(&number)?;
         self.timetable.remove(call.revision);
-        self.waiting -= usize::from(call.waiter.is_some());
         Some(call)
     }
 
@@ -209,7 +169,6 @@ impl Activities {
             last_error: None,
             stop: None,
             wants_result: true,
-            waiter: None,
             details: None,
         };
         self.insert(number, call);

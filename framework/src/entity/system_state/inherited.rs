@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Reserved, Section, SystemState, imported::IMPORT_KEY};
+use super::{Reserved, Section, SystemState, imported::IMPORT_KEY, waits::Awaited};
 use crate::entity::metadata::{Entries, Metadata};
 
 /// This type is stored, so its fields must stay in this order.
@@ -82,8 +82,8 @@ impl SystemState {
 
     pub(crate) fn call_metadata(&self, number: u64) -> Metadata {
         // Every snapshot has the metadata of a command that waits.
-        match self.calls().get(&number).and_then(|call| call.waiter.as_ref()) {
-            Some(waiter) => Metadata::stored(waiter.metadata.clone()),
+        match self.waits().get(Awaited::Call(number)) {
+            Some(wait) => Metadata::stored(wait.waiter.metadata.clone()),
             None => self.metadata(|it| it.calls.get(&number)),
         }
     }

@@ -14,6 +14,7 @@
 //! | `retry` | retrying or discarding an abandoned delivery |
 //! | `reminders` | commands that the entity sends itself later |
 //! | `activities` | calls to outside systems, until their results are handled |
+//! | `waits` | the commands that wait for a call or an answer |
 //! | `timetable` | the index of reminders or calls by their due times |
 //! | `deletion` | whether the entity is deleted |
 //! | `held` | the preparation of an undecided transaction |
@@ -35,6 +36,7 @@ pub(crate) mod reminders;
 mod requests;
 pub(crate) mod retry;
 pub(crate) mod timetable;
+pub(crate) mod waits;
 
 use std::collections::BTreeMap;
 
@@ -42,15 +44,16 @@ use bytes::Bytes;
 use duractor_journal::{EntityId, Seq, Timestamp};
 
 use self::{
-    activities::{Activities, CallKey, Details, FailedAttempt, PendingCall, Sender, Stop, Waiter},
+    activities::{Activities, CallKey, Details, FailedAttempt, PendingCall, Stop},
     deletion::LastDeletion,
     held::Preparations,
     imported::Imported,
     inbox::{Inbox, LastDelivery, SenderId},
     inherited::Inherited,
-    outbox::{DeadLetter, Outbox, Pending},
+    outbox::{DeadLetter, KeptOutcome, Outbox, Pending},
     reminders::{Reminder, Reminders},
     timetable::Timetable,
+    waits::{Awaited, Wait, Waiter, Waits},
 };
 pub(crate) use self::{
     call::{Call, Then},
@@ -61,7 +64,11 @@ pub(crate) use self::{
 use crate::{
     Event,
     codec::CodecError,
-    entity::{call_options::CallOptions, multi_site::stamp::Clock, settings::EntitySettings},
+    entity::{
+        call_options::{CallOptions, Place},
+        multi_site::stamp::Clock,
+        settings::EntitySettings,
+    },
     support::counted::Counted,
 };
 
@@ -144,9 +151,18 @@ pub(crate) enum Reserved {
     /// A command that wrote nothing else has its final reply, which is in this batch's request.
     #[event(name = "duractor.answered")]
     Answered {},
-    /// The same, for an entity that has never existed and still does not.
+    /// The entity has never existed, and still does not after this batch.
     #[event(name = "duractor.absent")]
     Absent {},
+    /// Like `CallAwaited`, for an ask or with the command itself.
+    #[event(name = "duractor.waiting")]
+    Waiting { awaited: Awaited, wait: Wait },
+    /// The delivery has ended, but the entity handles its outcome later.
+    #[event(name = "duractor.outcome-kept")]
+    OutcomeKept { number: u64, outcome: KeptOutcome },
+    /// The call has a key or a priority.
+    #[event(name = "duractor.call-placed")]
+    CallPlaced { number: u64, place: Place },
 }
 
 /// One component of the system state, as stored in a snapshot.
@@ -176,6 +192,15 @@ enum Section {
     CallDetails { details: Vec<(u64, Details)> },
     #[event(name = "imported")]
     Imported { imported: Imported },
+    /// Follows `Outbox` and `Activities`.
+    #[event(name = "waits")]
+    Waits { waits: Vec<(Awaited, Wait)> },
+    /// Follows `Outbox`.
+    #[event(name = "outcomes")]
+    Outcomes { outcomes: Vec<(u64, KeptOutcome)> },
+    /// Follows `CallDetails`.
+    #[event(name = "call-places")]
+    CallPlaces { places: Vec<(u64, Place)> },
 }
 
 /// An encoded section: its name, version and fields.
@@ -202,6 +227,7 @@ struct Parts {
     inbox: Inbox,
     reminders: Reminders,
     activities: Activities,
+    waits: Waits,
     prepared: Preparations,
     inherited: Inherited,
     deletion: Option<LastDeletion>,
@@ -233,20 +259,8 @@ impl SystemState {
         self.parts.as_ref().map_or(NONE, |parts| &parts.activities.pending)
     }
 
-    /// Returns the number of the call for which this sender's command waits.
-    pub(crate) fn awaited_call(&self, sender: impl FnOnce() -> Option<Sender>) -> Option<u64> {
-        let awaited = &self.parts.as_ref()?.activities.awaited;
-        if awaited.is_empty() { None } else { awaited.get(&sender()?).copied() }
-    }
-
-    /// Returns the number of the call for which all of the entity's commands wait.
-    pub(crate) fn exclusive_call(&self) -> Option<u64> {
-        self.parts.as_ref()?.activities.exclusive
-    }
-
-    /// Returns whether a command waits for a call.
-    pub(crate) fn has_waiters(&self) -> bool {
-        self.parts.as_ref().is_some_and(|parts| parts.activities.waiting > 0)
+    pub(crate) fn waits(&self) -> &Waits {
+        self.parts.as_ref().map_or(Waits::NONE, |parts| &parts.waits)
     }
 
     pub(crate) fn call_timetable(&self) -> Option<&Timetable> {
@@ -314,14 +328,23 @@ impl SystemState {
 
     /// Applies an event that was written at `at`.
     pub(crate) fn apply(&mut self, event: Reserved, at: Timestamp, settings: &EntitySettings) {
-        let Parts { outbox, inbox, reminders, activities, prepared, .. } =
+        let Parts { outbox, inbox, reminders, activities, waits, prepared, .. } =
             &mut **self.parts.get_or_insert_default();
         match event {
             Reserved::Deliver { number, to, call, then } => {
                 outbox.add(number, Pending { to, call, then, since: at });
             }
-            Reserved::Delivered { number } => drop(outbox.remove(number)),
-            Reserved::Undelivered { number, reason } => outbox.dead_letter(number, reason),
+            // An ask cannot be retried, because its command has had a reply.
+            Reserved::Undelivered { number, reason }
+                if waits.get(Awaited::Ask(number)).is_none() =>
+            {
+                outbox.dead_letter(number, reason);
+            }
+            Reserved::Delivered { number } | Reserved::Undelivered { number, .. } => {
+                outbox.remove(number);
+                waits.end(Awaited::Ask(number));
+            }
+            Reserved::OutcomeKept { number, outcome } => outbox.keep(number, outcome),
             Reserved::Received { from, number, reply } => {
                 if let SenderId::Entity(from) = &from
                     && let Some(retried) = retry::retried_by(from)
@@ -343,6 +366,7 @@ impl SystemState {
                 *reminders = Reminders::new(reminders.last(), Vec::new());
                 outbox.drop_outcomes();
                 activities.drop_results();
+                waits.exclusive = None;
             }
             Reserved::StillDeleted {} | Reserved::Answered {} | Reserved::Absent {} => {}
             Reserved::Called { number, key, input } => activities.add(number, key, input, at),
@@ -350,8 +374,15 @@ impl SystemState {
             Reserved::CallChanged { number, revision, stop } => {
                 activities.change(number, revision, stop)
             }
-            Reserved::CallEnded { number } => activities.end(number),
-            Reserved::CallAwaited { number, waiter } => activities.add_waiter(number, waiter),
+            Reserved::CallEnded { number } => {
+                activities.remove(number);
+                waits.end(Awaited::Call(number));
+            }
+            Reserved::CallAwaited { number, waiter } => {
+                self.add_wait(Awaited::Call(number), Wait { waiter, command: None });
+            }
+            Reserved::Waiting { awaited, wait } => self.add_wait(awaited, wait),
+            Reserved::CallPlaced { number, place } => activities.place(number, place),
             Reserved::CallConfigured { number, options } => {
                 activities.change_details(number, |it| it.options = options.or(it.options));
             }
@@ -375,8 +406,12 @@ impl SystemState {
             sections.push(prepared.section());
         }
         sections.extend((activities.last > 0).then(|| activities.section()));
-        sections.extend(activities.waiters());
-        sections.extend(activities.details());
+        sections.extend(parts.waits.sections());
+        sections.extend(
+            [outbox.outcomes_section(), activities.details(), activities.places()]
+                .into_iter()
+                .flatten(),
+        );
         let deletion = |LastDeletion { at, marked }| Section::Deletion { at, marked };
         sections.extend(parts.deletion.map(deletion));
         sections.extend(self.clock().map(|clock| Section::Sites { clock: clock.clone() }));
@@ -413,8 +448,19 @@ impl SystemState {
                     }
                     Section::Waiters { waiters } => {
                         for (number, waiter) in waiters {
-                            parts.activities.add_waiter(number, waiter);
+                            meta.add_wait(Awaited::Call(number), Wait { waiter, command: None });
                         }
+                    }
+                    Section::Waits { waits } => {
+                        waits.into_iter().for_each(|(awaited, wait)| meta.add_wait(awaited, wait));
+                    }
+                    Section::Outcomes { outcomes } => {
+                        outcomes.into_iter().for_each(|(number, it)| parts.outbox.keep(number, it));
+                    }
+                    Section::CallPlaces { places } => {
+                        places
+                            .into_iter()
+                            .for_each(|(number, it)| parts.activities.place(number, it));
                     }
                     Section::CallDetails { details } => {
                         for (number, stored) in details {

@@ -45,6 +45,14 @@ pub(crate) struct DeadLetter {
     pub(crate) reason: String,
 }
 
+/// An outcome that waits for an exclusive wait to end. It is stored so that the next delivery to the
+/// same entity can be sent, which may be the awaited one. Its fields must stay in this order.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct KeptOutcome {
+    pub(crate) command: Call,
+    pub(crate) given_up: Option<String>,
+}
+
 /// An entity's outgoing deliveries. Numbers increase across all receivers, and therefore also per
 /// receiver.
 #[derive(Debug, Default)]
@@ -55,6 +63,8 @@ pub(crate) struct Outbox {
     by_receiver: BTreeMap<EntityId, BTreeSet<u64>>,
     /// The receivers, by how many deliveries are pending.
     by_count: BTreeSet<(usize, EntityId)>,
+    /// The outcomes of the pending deliveries that have left their receivers' queues.
+    outcomes: BTreeMap<u64, KeptOutcome>,
     dead: u64,
     letters: VecDeque<DeadLetter>,
 }
@@ -75,6 +85,21 @@ impl Outbox {
         let pending = self.pending.iter().map(|(number, it)| (*number, it.0.clone())).collect();
         let letters = self.letters.clone().into();
         Section::Outbox { last: self.last, pending, dead: self.dead, letters }
+    }
+
+    pub(super) fn outcomes_section(&self) -> Option<Section> {
+        let outcomes = Vec::from_iter(self.outcomes.clone());
+        (!outcomes.is_empty()).then_some(Section::Outcomes { outcomes })
+    }
+
+    pub(crate) fn outcomes(&self) -> &BTreeMap<u64, KeptOutcome> {
+        &self.outcomes
+    }
+
+    pub(super) fn keep(&mut self, number: u64, outcome: KeptOutcome) {
+        let Some(to) = self.pending.get(&number).map(|it| it.to.clone()) else { return };
+        self.change_queue(&to, |numbers| numbers.remove(&number));
+        self.outcomes.insert(number, outcome);
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -135,6 +160,7 @@ impl Outbox {
 
     pub(super) fn remove(&mut self, number: u64) -> Option<Pending> {
         let Counted(pending) = self.pending.remove(&number)?;
+        self.outcomes.remove(&number);
         self.change_queue(&pending.to, |numbers| numbers.remove(&number));
         Some(pending)
     }

@@ -8,12 +8,17 @@ use duractor_journal::{EntityId, Timestamp};
 
 use super::{
     AssignedNumbers, Call, Reserved, SystemState, Then,
-    activities::{CallFilter, CallKey, FailedAttempt, Stop, Waiter},
+    activities::{CallFilter, CallKey, FailedAttempt, Stop},
     inbox::{DedupResult, Inbox, PartitionId, SenderId},
     outbox::{MAX_DEAD_LETTERS, floor},
     reminders::Reminders,
+    waits::{Awaited, Wait},
 };
-use crate::entity::{call_options::CallOptions, error::AskError, settings::EntitySettings};
+use crate::entity::{
+    call_options::{CallOptions, Place},
+    error::AskError,
+    settings::EntitySettings,
+};
 
 /// A change to the system state that an effect requests.
 #[derive(Debug, Clone)]
@@ -38,8 +43,8 @@ pub(crate) enum SystemRequest {
         key: Option<CallKey>,
         input: Call,
     },
-    /// Makes the command wait for the call that precedes this request.
-    Await(Box<Waiter>),
+    /// Makes the command wait for the call or the delivery that precedes this request.
+    Await(Box<Wait>),
     /// Gives options to the call that precedes this request.
     Configure(CallOptions),
     CancelCalls(CallFilter),
@@ -86,6 +91,10 @@ pub(crate) enum WorkItem {
     Reminder(u64),
     /// Moving the repeating reminders and retries that are ahead of the clock.
     Realign,
+    /// The kept outcome of the delivery with this number.
+    Outcome(u64),
+    /// Looking for cycles among the asks that get no answer.
+    Cycles,
     /// The call with this number.
     Call(u64),
 }
@@ -197,8 +206,23 @@ impl SystemState {
                     (deliveries, call) = (deliveries + 1, call + 1);
                     Reserved::Called { number: call, key: key.unwrap_or_default(), input }
                 }
-                SystemRequest::Await(it) => Reserved::CallAwaited { number: call, waiter: *it },
-                SystemRequest::Configure(options) => {
+                SystemRequest::Await(wait) => match (events.last(), *wait) {
+                    (Some(Reserved::Deliver { .. }), wait) => {
+                        Reserved::Waiting { awaited: Awaited::Ask(number), wait }
+                    }
+                    (_, Wait { waiter, command: None }) => {
+                        Reserved::CallAwaited { number: call, waiter }
+                    }
+                    (_, wait) => Reserved::Waiting { awaited: Awaited::Call(call), wait },
+                },
+                SystemRequest::Configure(options @ CallOptions { place, .. }) => {
+                    if place != Place::default() {
+                        events.push(Reserved::CallPlaced { number: call, place });
+                    }
+                    let options = CallOptions { place: Place::default(), ..options };
+                    if options == CallOptions::default() {
+                        continue;
+                    }
                     Reserved::CallConfigured { number: call, options }
                 }
                 SystemRequest::CancelCalls(CallFilter(matches)) => {
@@ -267,6 +291,15 @@ impl Origin {
             Origin::Activity { number, failed: Some(attempt), .. } => {
                 Reserved::CallFailed { number: *number, attempt: (**attempt).clone() }
             }
+        }
+    }
+
+    /// Returns the work that the command ends, for which another command may wait.
+    pub(crate) fn ends(&self) -> Option<Awaited> {
+        match self {
+            Origin::Activity { number, failed: None, .. } => Some(Awaited::Call(*number)),
+            Origin::Outcome { number, .. } => Some(Awaited::Ask(*number)),
+            _ => None,
         }
     }
 

@@ -1,3 +1,4 @@
+use super::waits::Sender;
 use super::*;
 use crate::golden;
 
@@ -29,6 +30,19 @@ fn waiter(sender: Sender) -> Waiter {
     let (command, digest) = ("W".into(), Some("d".into()));
     let metadata = [("k".into(), "v".into())].into();
     Waiter { command, is_exclusive: true, sender: Some(sender), digest, metadata }
+}
+
+fn wait() -> Wait {
+    let sender = Sender::Request(crate::RequestId::new("r").unwrap());
+    Wait { waiter: waiter(sender), command: Some(call()) }
+}
+
+fn outcome() -> KeptOutcome {
+    KeptOutcome { command: call(), given_up: Some("r".into()) }
+}
+
+fn place() -> Place {
+    Place { key: Some(crate::entity::call_options::Key::Shared(5)), priority: Some(-2) }
 }
 
 fn settings() -> EntitySettings {
@@ -81,7 +95,13 @@ fn event_encodings_are_stable() {
     let all = Reserved::CallsCancelled { numbers: vec![5, 7], after: 8 };
     let stop = Some(Stop::Answered("r".into()));
     let answered = Reserved::CallChanged { number: 7, revision: 8, stop };
+    let waiting = Reserved::Waiting { awaited: Awaited::Ask(7), wait: wait() };
+    let kept = Reserved::OutcomeKept { number: 7, outcome: outcome() };
+    let placed = Reserved::CallPlaced { number: 7, place: place() };
     golden::<Reserved>(&[
+        (&[waiting], "duractor.waiting", 1, "01070157010100017201016401016b0176010143020170"),
+        (&[kept], "duractor.outcome-kept", 1, "070143020170010172"),
+        (&[placed], "duractor.call-placed", 1, "0701010501fe"),
         (&[configured], "duractor.call-configured", 1, "070101000001010002000103"),
         (&[checkpointed], "duractor.call-checkpointed", 1, "070131"),
         (&[all], "duractor.calls-cancelled", 1, "08020507"),
@@ -135,7 +155,16 @@ fn section_encodings_are_stable() {
     let metadata = "010701016b0164010801016b016301016b017001016b0173";
     let details = vec![(7, Details { checkpoint: Some("1".into()), ..Details::default() })];
     let imported = Imported { import: 1, delivery: 2, reminder: 3, call: 4 };
+    let waits = Section::Waits { waits: vec![(Awaited::Call(7), wait())] };
     golden::<Section>(&[
+        (&[waits], "waits", 1, "0100070157010100017201016401016b0176010143020170"),
+        (
+            &[Section::Outcomes { outcomes: vec![(7, outcome())] }],
+            "outcomes",
+            1,
+            "01070143020170010172",
+        ),
+        (&[Section::CallPlaces { places: vec![(7, place())] }], "call-places", 1, "010701010501fe"),
         (&[Section::Imported { imported }], "imported", 1, "01020304"),
         (&[Section::CallDetails { details }], "call-details", 1, "010700000000010131"),
         (&[traced.metadata_section().unwrap()], "metadata", 1, metadata),

@@ -8,7 +8,11 @@ use futures_util::future::BoxFuture;
 use super::{Client, ClientAsk, Inner};
 use crate::{
     codec::{command::Command, json::Json},
-    entity::{effect::Handle, error::AskError},
+    entity::{
+        caller::{CommandError, TryAsk},
+        effect::Handle,
+        error::AskError,
+    },
     runtime::wakeups::shard_address,
     services::projection::{
         ConsistencyToken, ProjectionError,
@@ -52,6 +56,19 @@ impl<E: Handle<C>, C: Command> ClientAsk<E, C> {
         let entity = self.entity.clone();
         let reply = self.await?;
         Ok((reply, token_of(&*entity.client.inner, &entity.id).await))
+    }
+}
+
+impl<E: Handle<C>, C: Command<Reply = Result<T, X>>, T, X> TryAsk<ClientAsk<E, C>> {
+    /// Sends the command, and returns its successful reply with a token, like
+    /// [`ClientAsk::with_token`].
+    ///
+    /// # Errors
+    ///
+    /// Fails exactly if the command does.
+    pub async fn with_token(self) -> Result<(T, ConsistencyToken), CommandError<X>> {
+        let (reply, token) = self.0.with_token().await?;
+        Ok((reply.map_err(CommandError::Rejected)?, token))
     }
 }
 

@@ -24,7 +24,7 @@ use crate::{
     services::{
         query::{change::Change, entity::PastState},
         watch::{
-            Watch,
+            Source, Watch,
             reader::{Connection, Limits},
             wire::{Body, Read, Reply},
         },
@@ -54,6 +54,12 @@ impl<E: EventSourced> ClientRef<E> {
     pub(super) fn connection(&self, events: Vec<Declared>) -> Arc<dyn Connection> {
         let inner = self.client.inner.clone();
         Arc::new(Watched { inner, id: self.id.clone(), events, state: Shape::of::<E::State> })
+    }
+}
+
+impl<E: EventSourced> From<&ClientRef<E>> for Source {
+    fn from(entity: &ClientRef<E>) -> Self {
+        Self(entity.connection(Vec::new()))
     }
 }
 

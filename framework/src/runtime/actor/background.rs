@@ -19,9 +19,9 @@ use duractor_journal::{EntityId, JournalError, ShardId, Timestamp};
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{
-    Halt, Incarnation,
+    Halt, Incarnation, cycles,
     realign::{is_ahead, realign},
-    work::{CallControl, CallHooks, CallWork, DeliveryLimits, deliver, remind},
+    work::{CallControl, CallHooks, CallWork, DeliveryLimits, conclude, deliver, remind},
 };
 use crate::{
     entity::{
@@ -31,6 +31,7 @@ use crate::{
         system_state::{
             AssignedNumbers, Origin, WorkItem,
             timetable::{Cursor, Slot},
+            waits::Awaited,
         },
     },
     runtime::{
@@ -253,13 +254,15 @@ impl Incarnation {
         };
         let failures = shard.failures.lock();
         let retry_at = |key: WorkKey| Some(failures.get(&(self.mailbox.id.clone(), key))?.retry_at);
-        let times = inner.running.keys().map(|work_item| match work_item {
+        let retried = inner.running.keys().filter(|it| **it != WorkItem::Cycles);
+        let times = retried.map(|work_item| match work_item {
             WorkItem::To(receiver) => {
                 let (number, _) = core.meta().outbox()?.next_to(receiver)?;
                 retry_at(WorkKey::Delivery(number)).or_else(|| retry_at(WorkKey::Outcome(number)))
             }
             WorkItem::Reminder(id) => retry_at(WorkKey::Reminder(*id)),
-            WorkItem::Realign | WorkItem::Call(_) => None,
+            WorkItem::Outcome(number) => retry_at(WorkKey::Outcome(*number)),
+            WorkItem::Realign | WorkItem::Cycles | WorkItem::Call(_) => None,
         });
         let first = times.min().flatten();
         first.map_or(Duration::ZERO, |at| at.saturating_duration_since(Instant::now()))
@@ -398,6 +401,7 @@ impl Incarnation {
             match &work_item {
                 WorkItem::To(receiver) => inner.freed.push(receiver.clone()),
                 WorkItem::Reminder(id) => inner.awaited = inner.awaited.filter(|it| it != id),
+                WorkItem::Outcome(_) | WorkItem::Cycles => {}
                 // The reminder may have moved to before the cursor.
                 WorkItem::Realign => inner.reminder_cursor = Cursor::default(),
                 WorkItem::Call(number) => {
@@ -433,6 +437,19 @@ impl Incarnation {
             return;
         };
         let Some(outbox) = core.meta().outbox() else { return };
+        for (&number, outcome) in outbox.outcomes() {
+            if let Entry::Vacant(free) = inner.running.entry(WorkItem::Outcome(number)) {
+                let metadata = core.meta().delivery_metadata(number);
+                let work = conclude(self.mailbox.clone(), number, outcome.clone(), metadata);
+                free.insert(begin(&self.mailbox, self.generation, WorkItem::Outcome(number), work));
+            }
+        }
+        if core.meta().waits().asks().next().is_none() {
+            inner.running.remove(&WorkItem::Cycles);
+        } else if let Entry::Vacant(free) = inner.running.entry(WorkItem::Cycles) {
+            let work = cycles::watch(self.mailbox.clone());
+            free.insert(begin(&self.mailbox, self.generation, WorkItem::Cycles, work));
+        }
         let committed = inner.committed.delivery;
         // Visit each delivery only once, because the outbox can be long.
         let unseen = (Bound::Excluded(inner.seen), Bound::Included(committed));
@@ -446,7 +463,9 @@ impl Incarnation {
                 let (mailbox, turns) = (self.mailbox.clone(), inner.turns.clone());
                 let metadata = core.meta().delivery_metadata(number);
                 let import = core.meta().imported().and_then(|it| it.of_delivery(number));
-                let work = deliver(mailbox, turns, (number, pending.clone()), metadata, import);
+                let wait = core.meta().waits().get(Awaited::Ask(number)).cloned();
+                let work =
+                    deliver(mailbox, turns, (number, pending.clone(), wait), metadata, import);
                 free.insert(begin(&self.mailbox, self.generation, work_item, work));
             }
         }
@@ -521,6 +540,7 @@ impl Incarnation {
                     mailbox: mailbox.clone(),
                     number,
                     call: call.clone(),
+                    wait: core.meta().waits().get(Awaited::Call(number)).cloned(),
                     metadata: core.meta().call_metadata(number),
                     control,
                     import: core.meta().imported().and_then(|it| it.of_call(number)),

@@ -13,6 +13,7 @@
 mod attempts;
 mod await_ownership;
 mod background;
+pub(crate) mod cycles;
 pub(crate) mod deferred;
 mod deletion;
 pub(crate) mod detached;

@@ -26,6 +26,7 @@ use crate::{
         txn_coordinator::COORDINATOR,
     },
     runtime::{
+        live::Outputs,
         mailbox::{Mailbox, Notice},
         watchdog::Activity,
     },
@@ -107,6 +108,10 @@ impl Incarnation {
                 if let Err(error) = call(&context) {
                     log(&context, &error);
                 }
+            }
+            SideEffect::Emit(value) => {
+                let outputs = self.mailbox.kind.shared.state::<Arc<Outputs>>();
+                outputs.emit((&self.mailbox.id, self.ownership_epoch.epoch), value);
             }
             SideEffect::Task(make) => {
                 let task_guard = Task::begin(&self.mailbox);

@@ -97,7 +97,7 @@ impl Incarnation {
         let Some(id) = envelope.fired_timer() else { return Some(envelope) };
         // The command that the entity waits for may still cancel the timer.
         if let Some(core) = self.core.as_mut().filter(|core| core.must_defer(&*envelope)) {
-            core.defer(envelope);
+            core.defer(&self.mailbox.kind.rules, envelope);
             return None;
         }
         // Both are accepted work, so the mailbox's counts hold for either.

@@ -24,6 +24,7 @@ pub(crate) use super::attempts::{BACKOFF, is_rejection};
 use super::{attempts::Attempts, remote_backlog};
 use crate::{
     entity::{
+        answer::answered,
         command_set::RawCommand,
         delivery_outcome,
         envelope::RemoteReply,
@@ -34,7 +35,8 @@ use crate::{
             Call, Origin,
             activities::{PendingCall, Stop},
             is_reserved,
-            outbox::Pending,
+            outbox::{KeptOutcome, Pending},
+            waits::Wait,
         },
     },
     net::framing::short,
@@ -44,7 +46,7 @@ use crate::{
         imported_work,
         mailbox::{Mailbox, WorkOutcome},
         node_context::NodeContext,
-        system_commands::note,
+        system_commands::{keep_outcome, note},
     },
     support::task::{deadline, until},
 };
@@ -65,6 +67,8 @@ pub(crate) struct CallWork {
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) number: u64,
     pub(crate) call: PendingCall,
+    /// The command that waits for the result.
+    pub(crate) wait: Option<Arc<Wait>>,
     pub(crate) metadata: Metadata,
     pub(crate) control: Arc<CallControl>,
     /// The import that has brought the call.
@@ -186,7 +190,7 @@ pub(crate) async fn may_begin(mailbox: &Mailbox, import: Option<u64>) -> bool {
 pub(super) async fn deliver(
     mailbox: Arc<Mailbox>,
     turns: Arc<DeliveryLimits>,
-    (number, pending): (u64, Pending),
+    (number, pending, wait): (u64, Pending, Option<Arc<Wait>>),
     metadata: Metadata,
     import: Option<u64>,
 ) -> WorkOutcome {
@@ -246,25 +250,41 @@ pub(super) async fn deliver(
         }
     };
     attempts.end();
-    record(&mailbox, (number, &pending), outcome, metadata).await
+    record(&mailbox, (number, &pending, wait.as_deref()), outcome, metadata).await
 }
 
 async fn record(
     mailbox: &Arc<Mailbox>,
-    (number, pending): (u64, &Pending),
+    (number, pending, wait): (u64, &Pending, Option<&Wait>),
     outcome: Result<Bytes, String>,
     metadata: Metadata,
 ) -> WorkOutcome {
     let given_up = outcome.as_ref().err().cloned();
-    let origin = Origin::Outcome { number, given_up };
+    let origin = Origin::Outcome { number, given_up: given_up.clone() };
     let Some(then) = &pending.then else { return record_completion(mailbox, origin).await };
-    let payload = match delivery_outcome::payload(&pending.to, number, outcome) {
-        Ok(payload) => payload,
-        Err(error) => return abandon(mailbox, origin, &error.to_string()).await,
+    let command = match wait.and_then(|wait| wait.command.as_ref()) {
+        Some(command) => answered(command, &pending.call, &outcome).map_err(|it| it.to_string()),
+        None => delivery_outcome::payload(&pending.to, number, outcome)
+            .map(|payload| Call { command: then.command.clone(), version: then.version, payload })
+            .map_err(|it| it.to_string()),
     };
-    let call = Call { command: then.command.clone(), version: then.version, payload };
+    match command {
+        Ok(command) => {
+            conclude(mailbox.clone(), number, KeptOutcome { command, given_up }, metadata).await
+        }
+        Err(error) => abandon(mailbox, origin, &error).await,
+    }
+}
+
+/// Has the entity handle the outcome of a delivery.
+pub(super) async fn conclude(
+    mailbox: Arc<Mailbox>,
+    number: u64,
+    KeptOutcome { command, given_up }: KeptOutcome,
+    metadata: Metadata,
+) -> WorkOutcome {
     let work = (WorkKey::Outcome(number), WorkName::Delivery(number));
-    handle(mailbox, origin, (call, metadata), work, &|| ()).await
+    handle(&mailbox, Origin::Outcome { number, given_up }, (command, metadata), work, &|| ()).await
 }
 
 /// Fires a reminder. Calls `on_failure` if the later reminders should no longer wait for it.
@@ -301,6 +321,16 @@ async fn handle(
         // An effect may be unavailable until the cluster is upgraded. Other transient errors, such
         // as a full disk, affect the later reminders too.
         let is_unavailable = matches!(error, AskError::Unavailable { .. }) && attempts.is_slow();
+        if let (Origin::Outcome { number, given_up }, AskError::Busy { .. }) = (&origin, &error)
+            && mailbox.kind.rules.keeps_outcomes()
+        {
+            let outcome = KeptOutcome { command: call.clone(), given_up: given_up.clone() };
+            if let Ok(true) =
+                keep_outcome(&mailbox.kind, &mailbox.id, *number, outcome, false).await
+            {
+                break;
+            }
+        }
         let delay = match attempts.failed(&error) {
             Ok(delay) => delay,
             Err(reason) => {

@@ -255,6 +255,10 @@ impl EntityRegistry {
             finds_requests_quickly: node.journal.finds_requests_quickly(),
             has_older_member: !node.has_level(10),
         });
+        let node = shared.clone();
+        rules.rejection = Box::new(move |entity, delivery| {
+            node.shard(node.map.of(entity))?.failures.rejection(entity, delivery)
+        });
         if let Some(shapes) = shared.shapes.get() {
             rules.generations = shapes.state_generations(rules.entity.kind());
         }

@@ -9,16 +9,26 @@ use std::{
 use duractor_journal::EntityId;
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::signals::{Interruption, Signals};
+use super::{
+    limit::Limit,
+    signals::{Interruption, Signals},
+};
 use crate::{
-    entity::{erased_effect::BoxError, system_state::activities::PendingCall},
+    codec::event::Event,
+    entity::{
+        emitted::Emitted,
+        erased_effect::BoxError,
+        system_state::activities::{DELAYED, PendingCall},
+    },
     net::framing::short,
-    runtime::node_context::NodeSlot,
+    runtime::{live::Emitter, node_context::NodeSlot},
     support::task::Backoff,
 };
 
 /// The most bytes in a checkpoint.
 const MAX_CHECKPOINT_BYTES: usize = 65_536;
+/// The longest delay that an attempt can ask for.
+const MAX_RETRY_AFTER: Duration = Duration::from_hours(24);
 
 /// How a node runs the calls to one activity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,9 +37,11 @@ pub struct ActivitySettings {
     pub(super) timeout: Duration,
     pub(super) heartbeat_timeout: Option<Duration>,
     pub(super) shutdown_grace: Duration,
-    backoff: (Duration, Duration),
+    pub(super) backoff: (Duration, Duration),
     max_attempts: Option<u32>,
     pub(super) concurrency: usize,
+    pub(super) limit: Limit,
+    pub(super) limit_per_key: Limit,
 }
 
 impl Default for ActivitySettings {
@@ -41,6 +53,8 @@ impl Default for ActivitySettings {
             backoff: (Duration::from_secs(1), Duration::from_secs(300)),
             max_attempts: None,
             concurrency: 64,
+            limit: Limit::default(),
+            limit_per_key: Limit::default(),
         }
     }
 }
@@ -87,6 +101,38 @@ impl ActivitySettings {
     /// Sets how many attempts run at once on a node. Defaults to 64; the minimum is 1.
     pub fn concurrency(self, attempts: usize) -> Self {
         Self { concurrency: attempts.clamp(1, 1 << 20), ..self }
+    }
+
+    /// Limits the attempts of all nodes and tenants together. A rate spreads them evenly over its
+    /// period. Waiting for a turn does not count as an attempt, nor toward its timeout.
+    ///
+    /// One node applies the limits. If it fails or hands off its shard, no attempt begins for about a
+    /// second after the next has taken over. That one does not know the earlier turns, so up to
+    /// twice a rate can begin in the period that spans the change. The attempts of a node that has
+    /// not reached it for 3 seconds no longer count as running.
+    pub fn limit(self, limit: Limit) -> Self {
+        Self { limit, ..self }
+    }
+
+    /// Limits the attempts of each [key](super::CallOptions::key), like [`limit`](Self::limit). A
+    /// key can use its whole rate at once.
+    pub fn limit_per_key(self, limit_per_key: Limit) -> Self {
+        Self { limit_per_key, ..self }
+    }
+
+    pub(super) fn has_keys(&self) -> bool {
+        self.limit_per_key != Limit::default()
+    }
+
+    pub(super) fn has_limits(&self) -> bool {
+        self.limit != Limit::default() || self.has_keys()
+    }
+
+    /// Returns the longest delay that can follow a call's last failure.
+    pub(super) fn longest_delay(self, call: &PendingCall) -> Duration {
+        let backoff = self.of(call).delay(call.failures.saturating_sub(1), 0);
+        let is_delayed = call.last_error.as_ref().is_some_and(|error| error.starts_with(DELAYED));
+        if is_delayed { backoff.max(MAX_RETRY_AFTER) } else { backoff }
     }
 
     /// Returns the settings of a call, which may override these.
@@ -151,6 +197,7 @@ pub struct Attempt {
     pub(super) key: String,
     pub(super) number: u32,
     pub(super) signals: Arc<Signals>,
+    pub(crate) output: Arc<Emitter>,
     pub(crate) node: NodeSlot,
 }
 
@@ -178,6 +225,18 @@ impl Attempt {
     #[must_use]
     pub fn number(&self) -> u32 {
         self.number
+    }
+
+    /// Sends a value to the [subscribers](crate::watch::Subscription) of the calling entity. The
+    /// value is never stored. This does not wait, and works on any thread. It does nothing once the
+    /// attempt has ended.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the value cannot be encoded, or then has more than 64 KiB.
+    pub fn emit<V: Event>(&self, value: V) -> Result<(), ActivityError> {
+        self.output.emit(Emitted::of(&value)?);
+        Ok(())
     }
 
     /// Reports progress, which restarts the
@@ -262,19 +321,29 @@ impl Attempt {
 pub struct ActivityError {
     pub(super) text: String,
     pub(super) is_final: bool,
+    pub(super) retry_after: Option<Duration>,
 }
 
 impl ActivityError {
     /// Creates an error after which the call is attempted again.
     pub fn retry(error: impl ToString) -> Self {
-        Self { text: short(error), is_final: false }
+        Self { text: short(error), is_final: false, retry_after: None }
+    }
+
+    /// Creates an error after which the call is attempted again once `delay` has passed, as the
+    /// header `Retry-After` asks. The delay replaces the backoff, but is at least its first one and at
+    /// most 24 hours. It holds back only this call, and the attempt counts as failed.
+    pub fn retry_after(error: impl ToString, delay: Duration) -> Self {
+        let delay = delay.min(MAX_RETRY_AFTER);
+        let text = format!("{DELAYED} of {delay:?}: {}", error.to_string());
+        Self { retry_after: Some(delay), ..Self::retry(text) }
     }
 
     /// Creates a final error, which ends the call with
     /// [`ActivityFailure::Rejected`](super::ActivityFailure::Rejected). Use it only if the outside
     /// system has refused the call, and not if the outcome is unknown.
     pub fn reject(error: impl ToString) -> Self {
-        Self { text: short(error), is_final: true }
+        Self { is_final: true, ..Self::retry(error) }
     }
 }
 

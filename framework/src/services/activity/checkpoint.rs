@@ -2,20 +2,14 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::time::sleep;
 
 use super::signals::Signals;
 use crate::{
-    entity::{
-        context::Context,
-        erased::{DynEntity, DynState},
-        erased_effect::ErasedEffect,
-        system_state::{Reserved, SystemRequest, SystemState},
-    },
+    entity::system_state::{Reserved, SystemState},
     runtime::{
         actor::work::CallWork,
-        system_commands::{SystemCommand, offer},
+        system_commands::{change, writing},
     },
 };
 
@@ -40,36 +34,13 @@ pub(super) async fn keep_saving<T>(work: &CallWork, signals: &Signals) -> T {
 pub(super) async fn save(work: &CallWork, signals: &Signals) {
     let CallWork { mailbox, number, .. } = work;
     let Some(value) = signals.unsaved() else { return };
-    let command = Save { number: *number, value: Some(value.clone()) };
-    match async { offer(&mailbox.kind, &mailbox.id, command, None)?.await }.await {
-        Ok(()) => signals.saved(value),
+    let (number, stored) = (*number, value.clone());
+    let decide = move |meta: &SystemState| {
+        let event = Reserved::CallCheckpointed { number, value: stored };
+        meta.calls().contains_key(&number).then(|| writing(event))
+    };
+    match change(&mailbox.kind, &mailbox.id, decide).await {
+        Ok(_) => signals.saved(value),
         Err(error) => tracing::debug!(entity = %mailbox.id, %error, "failed to store a checkpoint"),
-    }
-}
-
-struct Save {
-    number: u64,
-    value: Option<Bytes>,
-}
-
-impl SystemCommand for Save {
-    type Reply = ();
-    const NAME: &'static str = "(checkpoint)";
-    const IS_MANAGEMENT: bool = true;
-    const IS_USE: bool = false;
-
-    fn inspect(&mut self, meta: &SystemState) {
-        self.value.take_if(|_| !meta.calls().contains_key(&self.number));
-    }
-
-    fn handle(&mut self, _: &dyn DynEntity, _: &dyn DynState, _: &Context) -> ErasedEffect {
-        let number = self.number;
-        let event = self.value.take().map(|value| Reserved::CallCheckpointed { number, value });
-        let requests = Vec::from_iter(event.map(SystemRequest::Write));
-        ErasedEffect { requests, ..ErasedEffect::default() }
-    }
-
-    fn reply(self) -> Option<()> {
-        Some(())
     }
 }

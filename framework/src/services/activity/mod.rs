@@ -8,6 +8,9 @@
 //! A command can also [wait](crate::Effect::wait_for) for its call. The result then returns as
 //! [`Resumed`], whose handler decides the command's reply.
 //!
+//! An attempt can [emit](Attempt::emit) live output, and attempts can be
+//! [limited](ActivitySettings::limit) across the cluster.
+//!
 //! The function runs at least once, so pass [`Attempt::idempotency_key`] to the outside system.
 //!
 //! # Results that the entity cannot handle
@@ -26,9 +29,14 @@
 mod api;
 mod checkpoint;
 mod drain;
+mod gate;
+mod lane;
+mod limit;
+mod queue;
 mod report;
 mod runner;
 mod signals;
+mod turns;
 mod work;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -39,6 +47,7 @@ use tokio::time::{Instant, timeout_at};
 use self::runner::Runner;
 pub use self::{
     api::{ActivityError, ActivitySettings, Attempt, with_state},
+    limit::Limit,
     signals::Interruption,
 };
 pub use crate::entity::{
@@ -51,9 +60,11 @@ use crate::{
     runtime::{
         actor::work::CallHooks,
         error::NodeError,
+        inbound::RateLimit,
         service::{Declarations, Service, Starting, Startup},
         supervisor::{Root, keep},
     },
+    sharding::router::ClientAccess,
     support::task::{AbortOnDrop, deadline_from, spawn},
 };
 
@@ -88,11 +99,13 @@ impl ActivityService {
 impl Service for ActivityService {
     fn declare(&self, node: &mut Declarations) {
         node.state(self.runners.clone());
+        node.state(turns::Gates::default());
+        node.command(ClientAccess::Denied, RateLimit::Counted, turns::answer);
         node.state(CallHooks {
             run: |call| Box::pin(work::run(call)),
             longest_delay: |shared, call| {
                 let runner = shared.state::<Runners>().0.get(call.input.command.as_str())?;
-                Some(runner.settings.of(call).delay(call.failures.saturating_sub(1), 0))
+                Some(runner.settings.longest_delay(call))
             },
         });
         node.metrics.push(|out, shared| {
@@ -120,7 +133,11 @@ impl Service for ActivityService {
 
     fn start<'a>(&'a mut self, node: &'a Startup, root: &'a Root) -> Starting<'a> {
         Box::pin(async move {
-            self.runners.0.values().try_for_each(|runner| {
+            self.runners.0.iter().try_for_each(|(name, runner)| {
+                if runner.settings.has_limits() {
+                    let task = turns::request(runner.clone(), name, node.shared.clone());
+                    keep(root, AbortOnDrop::new(&spawn(Box::pin(task))))?;
+                }
                 let task = Box::pin(runner.clone().wake_parked(node.shared.clone()));
                 keep(root, AbortOnDrop::new(&spawn(task)))
             })

@@ -62,9 +62,7 @@ async fn offer_result(work: &CallWork, result: &RawResult) -> Result<(), AskErro
         record_completion(mailbox, ending(work)).await;
         return Ok(());
     }
-    let waiter = call.waiter.as_deref();
-    let command = finished(&call.input, result, waiter.map(|it| &*it.command));
-    let command = command.map_err(AskError::Codec)?;
+    let command = finished(&call.input, result, work.wait.as_deref()).map_err(AskError::Codec)?;
     let mut backoff = BACKOFF;
     while let Err(error) = offer(mailbox, &ending(work), &command, metadata).await {
         if mailbox.kind.shared.closed_error().is_some() {

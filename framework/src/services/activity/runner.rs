@@ -1,30 +1,25 @@
 //! One activity on one node: its function, the calls that wait for it, and its metrics.
-//!
-//! A limited number of calls wait in memory. The entities of further calls are *parked*: the runner
-//! keeps only their ids, so that they can be passivated, and wakes them as the queue shrinks.
 
 use std::{
-    collections::{BTreeSet, VecDeque},
     panic::AssertUnwindSafe,
     sync::{
         Arc,
-        atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
 
-use duractor_journal::{EntityId, Timestamp};
+use duractor_journal::Timestamp;
 use futures_util::{FutureExt, future::BoxFuture};
 use parking_lot::Mutex;
-use tokio::{
-    sync::{Notify, Semaphore, SemaphorePermit},
-    time::sleep,
-};
+use tokio::{sync::Notify, time::sleep};
 
 use super::{
     api::{ActivityError, ActivitySettings, Attempt},
     checkpoint::keep_saving,
     drain::Drain,
+    lane::Lane,
+    queue::Queue,
     signals::{EndOnDrop, Interruption},
 };
 use crate::{
@@ -36,14 +31,13 @@ use crate::{
     },
     runtime::{
         actor::work::CallWork,
+        live::EndOutput,
         metrics::{collect::Collected, names, series::Value},
         node_context::NodeContext,
     },
     sharding::singleton_tracker::SingletonTracker,
 };
 
-/// The number of calls to one activity that wait in memory.
-const MAX_WAITING: usize = 1024;
 /// The interval at which parked entities are woken.
 const WAKE_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -54,10 +48,9 @@ pub(super) struct Runner {
     pub(super) settings: ActivitySettings,
     pub(super) drain: Drain,
     function: Box<Function>,
-    permits: Semaphore,
-    waiting: AtomicUsize,
-    /// The parked entities, in order and as a set.
-    parked: Mutex<(VecDeque<EntityId>, BTreeSet<EntityId>)>,
+    pub(super) queue: Mutex<Queue>,
+    /// Notified when a call has arrived or left, if the activity has limits across the cluster.
+    pub(super) changed: Notify,
     has_parked: Notify,
     attempts: AtomicU64,
     failures: AtomicU64,
@@ -65,12 +58,12 @@ pub(super) struct Runner {
     oldest_failing: Mutex<Option<(Timestamp, Timestamp)>>,
 }
 
-/// A guard that counts a call as waiting.
-struct Waiting<'a>(&'a AtomicUsize);
+/// A guard for a call's place in the queue, and then for its turn.
+pub(super) struct Ticket<'a>(&'a Runner, Lane, u64);
 
-impl Drop for Waiting<'_> {
+impl Drop for Ticket<'_> {
     fn drop(&mut self) {
-        self.0.fetch_sub(1, Relaxed);
+        self.0.change_queue(|queue| queue.remove(&self.1, self.2));
     }
 }
 
@@ -90,9 +83,8 @@ impl Runner {
             settings,
             drain: Drain::default(),
             function: Box::new(function),
-            permits: Semaphore::new(settings.concurrency),
-            waiting: AtomicUsize::new(0),
-            parked: Mutex::default(),
+            queue: Mutex::default(),
+            changed: Notify::new(),
             has_parked: Notify::new(),
             attempts: AtomicU64::new(0),
             failures: AtomicU64::new(0),
@@ -100,29 +92,38 @@ impl Runner {
         }
     }
 
-    /// Waits until an attempt may run. If too many calls wait, parks the entity and returns `None`.
-    pub(super) async fn admit(&self, entity: &EntityId) -> Option<SemaphorePermit<'_>> {
-        let is_full = self.waiting.fetch_add(1, Relaxed) >= MAX_WAITING;
-        let _waiting = Waiting(&self.waiting);
-        if !is_full {
-            // The semaphore is never closed.
-            return self.permits.acquire().await.ok();
-        }
-        let (queue, set) = &mut *self.parked.lock();
-        queue.extend(set.insert(entity.clone()).then(|| entity.clone()));
-        self.has_parked.notify_one();
-        None
+    /// Waits until an attempt may run. Returns `None` if the entity is parked instead.
+    pub(super) async fn admit(
+        &self,
+        CallWork { mailbox, call, .. }: &CallWork,
+    ) -> Option<Ticket<'_>> {
+        let lane = Lane::of(&mailbox.id, call.options().place, self.settings.has_keys());
+        let (number, turn) = self.change_queue(|queue| queue.push(&lane, &mailbox.id));
+        let ticket = Ticket(self, lane, number);
+        turn.await.ok().map(|()| ticket)
     }
 
-    /// Wakes as many parked entities as there is room for. Never returns.
+    /// Changes the queue, and sees to the turns and wakeups that may follow.
+    fn change_queue<T>(&self, change: impl FnOnce(&mut Queue) -> T) -> T {
+        let mut queue = self.queue.lock();
+        let result = change(&mut queue);
+        match self.settings.has_limits() {
+            true => self.changed.notify_one(),
+            false => queue.fill(self.settings.concurrency),
+        }
+        if queue.has_parked() {
+            self.has_parked.notify_one();
+        }
+        result
+    }
+
+    /// Wakes the parked entities as there is room for their calls. Never returns.
     pub(super) async fn wake_parked(self: Arc<Self>, shared: Arc<NodeContext>) {
         loop {
             self.has_parked.notified().await;
             sleep(WAKE_INTERVAL).await;
-            let (queue, set) = &mut *self.parked.lock();
-            let room = MAX_WAITING.saturating_sub(self.waiting.load(Relaxed));
-            for entity in queue.drain(..room.min(queue.len())) {
-                set.remove(&entity);
+            let woken = self.queue.lock().unpark();
+            for entity in woken {
                 let shard = shared.map.of(&entity);
                 let is_owner = shared.shard(shard).is_some_and(|it| it.hold.epoch().is_some());
                 // A shard's next owner wakes its entities by itself.
@@ -130,7 +131,7 @@ impl Runner {
                     scheduler.recheck(&entity, shard, Duration::ZERO);
                 }
             }
-            if !queue.is_empty() {
+            if self.queue.lock().has_parked() {
                 self.has_parked.notify_one();
             }
         }
@@ -147,7 +148,7 @@ impl Runner {
         let ActivitySettings { timeout: limit, heartbeat_timeout, .. } =
             self.settings.of(&work.call);
         let (input, signals) = (&work.call.input, attempt.signals.clone());
-        let _ending = EndOnDrop(&signals);
+        let _ending = (EndOutput(attempt.output.clone()), EndOnDrop(&signals));
         let interrupt = async {
             signals.interrupt(tokio::select! {
                 biased;
@@ -187,10 +188,8 @@ impl Runner {
     pub(super) fn collect(&self, out: &mut Collected, now: Timestamp) {
         out.counter(names::ACTIVITY_ATTEMPTS, self.attempts.load(Relaxed));
         out.counter(names::ACTIVITY_FAILURES, self.failures.load(Relaxed));
-        let running = self.settings.concurrency - self.permits.available_permits();
-        out.gauge(names::ACTIVITY_RUNNING, running as u64);
-        let waiting = self.waiting.load(Relaxed) + self.parked.lock().0.len();
-        out.gauge(names::ACTIVITY_WAITING, waiting as u64);
+        out.gauge(names::ACTIVITY_RUNNING, self.queue.lock().running.len() as u64);
+        out.gauge(names::ACTIVITY_WAITING, self.queue.lock().backlog() as u64);
         let oldest = self.oldest_failing.lock().filter(|(_, until)| now <= *until);
         let age = oldest.map_or(0.0, |(since, _)| now.since(since).as_secs_f64());
         out.add(names::ACTIVITY_FAILING_AGE, Value::Gauge(age));

@@ -32,6 +32,7 @@ use crate::{
             spans,
             work::{CallWork, may_begin, record_completion},
         },
+        live::Emitter,
         mailbox::WorkOutcome,
     },
     sharding::singleton_tracker::SingletonTracker,
@@ -58,7 +59,7 @@ pub(super) async fn run(work: CallWork) -> WorkOutcome {
         }
         (None, Some(runner), _) => return execute(runner, &work).await,
     };
-    record(runner, &work, reported).await;
+    record(runner, &work, reported, None).await;
     WorkOutcome::Ended
 }
 
@@ -71,7 +72,7 @@ async fn execute(runner: &Runner, work: &CallWork) -> WorkOutcome {
     };
     // A call that waits for the end of a handoff must not take the turn of another shard's call.
     drop(handoffs.begin().await);
-    let Some(permit) = runner.admit(&mailbox.id).await else { return WorkOutcome::Left };
+    let Some(permit) = runner.admit(work).await else { return WorkOutcome::Left };
     let Some(running) = handoffs.begin().now_or_never() else { return WorkOutcome::Ended };
     let may_run = runner.drain.enter().filter(|_| !control.has_begun.swap(true, SeqCst));
     let Some(unrecorded) = may_run else {
@@ -91,10 +92,12 @@ async fn execute(runner: &Runner, work: &CallWork) -> WorkOutcome {
         drop(permit);
         match attempted? {
             Ok(result) => {
-                let next = record(Some(runner), work, report(work, &result).await).await;
+                let next = record(Some(runner), work, report(work, &result).await, None).await;
                 Some((result, next))
             }
-            Err(error) => record(Some(runner), work, Err(error)).await.and(None),
+            Err(ActivityError { text, retry_after, .. }) => {
+                record(Some(runner), work, Err(text), retry_after).await.and(None)
+            }
         }
     };
     let recorded = tokio::select! {
@@ -110,7 +113,7 @@ async fn execute(runner: &Runner, work: &CallWork) -> WorkOutcome {
         let _ = timeout(delay, work.control.changed()).await;
         failures = failures.saturating_add(1);
         let reported = report(work, &result).await;
-        next = plan_retry(Some(runner), work, &reported, failures);
+        next = plan_retry(Some(runner), work, &reported, (failures, None));
     }
     WorkOutcome::Ended
 }
@@ -121,7 +124,7 @@ async fn attempt(
     runner: &Runner,
     work: &CallWork,
     handoffs: &SingletonTracker,
-) -> Option<Result<RawResult, String>> {
+) -> Option<Result<RawResult, ActivityError>> {
     let CallWork { mailbox, call, metadata, control, .. } = work;
     let number = call.failures.saturating_add(1);
     let mut key = call.key;
@@ -129,23 +132,25 @@ async fn attempt(
     let saved = call.details.as_ref().and_then(|details| details.checkpoint.clone());
     let (entity, signals) = (mailbox.id.clone(), Arc::new(Signals::new(saved)));
     let node = mailbox.kind.shared.node.clone();
-    let attempt = Attempt { entity, key: uuid(key), number, signals: signals.clone(), node };
+    let output = Emitter::new(&mailbox.kind.shared, &entity, work.number);
+    let attempt =
+        Attempt { entity, key: uuid(key), number, signals: signals.clone(), output, node };
     let (tracer, name) = (mailbox.kind.shared.tracer.as_deref(), &*call.input.command);
     let span = tracer.and_then(|it| spans::attempt(it, &mailbox.id, metadata, (name, number)));
     let span = span.unwrap_or_else(Span::none);
     let attempted = runner.attempt(work, attempt, handoffs).instrument(span.clone()).await;
     let error = match attempted.inspect_err(|error| spans::fail(&span, &error.text)) {
         Ok(result) => return Some(Ok(result)),
-        Err(ActivityError { text, is_final: true }) => {
+        Err(ActivityError { text, is_final: true, .. }) => {
             return Some(Ok(Err(ActivityFailure::Rejected(text))));
         }
-        Err(error) => error.text,
+        Err(error) => error,
     };
     let retried = match (signals.seen(), control.stop()) {
         (Some(_), Some(stop)) => return Some(Ok(stopped(&stop))),
         (Some(Interruption::ShuttingDown | Interruption::Moving), None) => None,
         _ if runner.settings.of(call).is_exhausted(number) => {
-            return Some(Ok(Err(ActivityFailure::Exhausted(error))));
+            return Some(Ok(Err(ActivityFailure::Exhausted(error.text))));
         }
         _ => Some(Err(error)),
     };
@@ -158,9 +163,10 @@ async fn record(
     runner: Option<&Runner>,
     work: &CallWork,
     ended: Result<(), String>,
+    retry_after: Option<Duration>,
 ) -> Option<Duration> {
     let CallWork { mailbox, number, call, .. } = work;
-    let delay = plan_retry(runner, work, &ended, call.failures)?;
+    let delay = plan_retry(runner, work, &ended, (call.failures, retry_after))?;
     let retry_at = mailbox.kind.shared.env.clock.now().plus(delay);
     let attempt = FailedAttempt { revision: call.revision, error: ended.err()?, retry_at };
     let failed = Some(Box::new(attempt));
@@ -174,7 +180,7 @@ fn plan_retry(
     runner: Option<&Runner>,
     work: &CallWork,
     ended: &Result<(), String>,
-    failures: u32,
+    (failures, retry_after): (u32, Option<Duration>),
 ) -> Option<Duration> {
     let CallWork { mailbox, call, .. } = work;
     let env = &mailbox.kind.shared.env;
@@ -182,7 +188,8 @@ fn plan_retry(
     let delay = ended.as_ref().err().map(|error| {
         let (activity, attempt) = (&call.input.command, call.failures.saturating_add(1));
         tracing::warn!(entity = %mailbox.id, activity, attempt, error, "a call failed; will retry");
-        settings.delay(failures, env.entropy.next_u64())
+        let backoff = || settings.delay(failures, env.entropy.next_u64());
+        retry_after.map_or_else(backoff, |delay| delay.max(settings.backoff.0))
     });
     if let Some(runner) = runner {
         let now = env.clock.now();

@@ -103,6 +103,6 @@ impl Singleton {
     ///
     /// Returns [`AskError::ShuttingDown`] if the node has shut down and been dropped.
     pub fn singleton_actor<A: SingletonActor>(&self) -> Result<SingletonRef<A>, AskError> {
-        self.node().map(SingletonRef::new)
+        self.shared().map(SingletonRef::new)
     }
 }

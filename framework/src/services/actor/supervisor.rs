@@ -19,7 +19,7 @@ pub(super) async fn run<A: Actor>(
     actor: A,
     arguments: A::Arguments,
 ) -> Result<(), BoxError> {
-    let ownership = OwnershipGuard::enter(&singleton.node()?, singleton.shard());
+    let ownership = OwnershipGuard::enter(&singleton.shared()?, singleton.shard());
     let (report, mut ended) = oneshot::channel();
     let (supervisor, _) = Actor::spawn(None, Supervisor, Some((report, ownership))).await?;
     let mut running = KillOnDrop(supervisor.get_cell());

@@ -37,7 +37,7 @@ pub(crate) fn workers(source: &Arc<Source>) -> Vec<Result<SingletonSpec, NodeErr
 }
 
 async fn work(source: Arc<Source>, worker: Singleton) -> Result<(), BoxError> {
-    let node = Attached { shared: worker.node()?, source };
+    let node = Attached { shared: worker.shared()?, source };
     let (source, index) = (&node.source, worker.index() as u32);
     let shown = node.shared.state::<LocalSources>().show(&source.name);
     let permits = Arc::new(Semaphore::new(IN_FLIGHT));

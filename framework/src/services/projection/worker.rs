@@ -82,7 +82,7 @@ struct Orders {
 
 /// Runs a worker until it must finish or something fails.
 pub(super) async fn run(team: Arc<Team>, singleton: Singleton) -> Result<(), BoxError> {
-    let shared = singleton.node()?;
+    let shared = singleton.shared()?;
     let reader = &team.plan.reader;
     await_tier(&shared).await;
     let _running = team.running.read().await;

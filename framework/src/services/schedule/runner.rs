@@ -180,7 +180,7 @@ impl ScheduleRunner {
     }
 
     async fn read_ended(&self) -> Result<BTreeSet<Timestamp>, BoxError> {
-        let shared = self.singleton.node()?;
+        let shared = self.singleton.shared()?;
         Ok(ended(&shared, self.singleton.name()).await?)
     }
 

@@ -7,6 +7,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::{
+    live::Source,
     reader::{Connection, Limits},
     stream::Watch,
     wire::{Read, Reply},
@@ -52,6 +53,12 @@ impl<E: EventSourced> EntityRef<E> {
     /// An entity without events has the default state. See [`Watch`] for the errors.
     pub fn watch_state(&self) -> Watch<PastState<E::State>> {
         Watch::states(Arc::new(self.clone()), Some(self.kind.settings().state_version))
+    }
+}
+
+impl<E: EventSourced> From<&EntityRef<E>> for Source {
+    fn from(entity: &EntityRef<E>) -> Self {
+        Self(Arc::new(entity.clone()))
     }
 }
 

@@ -25,6 +25,7 @@ use crate::{
     runtime::{
         actor::detached,
         history::skip_earlier_lives,
+        live::{Cursor, Outputs},
         node_context::{CLAIM_TIMEOUT, NodeContext, not_claimed},
         service::Inbound,
     },
@@ -55,7 +56,10 @@ pub(super) async fn answer(inbound: Inbound<Read>) -> Result<Reply, AskError> {
             Phase::Open | Phase::Resume => shared.confirm(shard).await.map(|()| None)?,
         };
         shared.lineage.known(epoch).await;
-        let body = read(&shared, (&entity, epoch), &request, until).await?;
+        let body = match request.live {
+            Some(cursor) => read_live(&shared, (&entity, epoch), cursor, until).await?,
+            None => read(&shared, (&entity, epoch), &request, until).await?,
+        };
         Ok::<_, AskError>(Reply { lineage: shared.current_lineage().number(), body })
     };
     let reply = tokio::select! {
@@ -74,6 +78,25 @@ fn end_of_wait(shared: &NodeContext, watchers_deadline: Option<Instant>) -> Inst
     let wait = Duration::from_millis(WAIT_MS + shared.env.entropy.next_u64() % (WAIT_MS / 2));
     let left = watchers_deadline.map_or(Duration::MAX, |it| it.duration_since(Instant::now()));
     deadline(wait.min(left.saturating_sub(REPLY_MARGIN)))
+}
+
+/// Reads the live output that follows a subscriber's position. If there is none, waits until `until`.
+async fn read_live(
+    shared: &NodeContext,
+    (entity, epoch): (&EntityId, Term),
+    cursor: Cursor,
+    until: Option<Instant>,
+) -> Result<Body, AskError> {
+    let channel = Outputs::open(shared, entity, epoch);
+    match until {
+        Some(until) if channel.knows(cursor) => {
+            drop(timeout_at(until, channel.passed(cursor)).await)
+        }
+        // A deposed owner may still run an attempt that the subscriber has seen replaced.
+        Some(_) => shared.confirm(shared.map.of(entity)).await?,
+        None => {}
+    }
+    Ok(Body::Live(channel.read(cursor)))
 }
 
 /// Reads what follows the watcher's position. If there is nothing, waits until `until`.
@@ -129,7 +152,7 @@ async fn read(
     let has_changed = match &body {
         Body::Records(records, _) => !records.is_empty(),
         Body::Missed(_) => true,
-        Body::State(_) | Body::Ahead(_) => false,
+        Body::State(_) | Body::Ahead(_) | Body::Live(_) => false,
     };
     if wants_state && has_changed { state(shared, entity).await } else { Ok(body) }
 }

@@ -115,8 +115,8 @@ pub(super) fn pages(
         Wanted::States => Vec::new(),
     };
     let wants_state = wanted == Wanted::States;
-    let request = Request { phase, from, wants_state, awaited };
-    let reader = Reader { connection, request, lineage, slot: None };
+    let request = Request { phase, from, wants_state, awaited, live: None };
+    let reader = Reader { lineage, ..Reader::new(connection, request) };
     let next = |mut reader: Reader| async move {
         let page = reader.next().await?;
         Ok::<_, QueryError>(Some((page, reader)))
@@ -124,20 +124,29 @@ pub(super) fn pages(
     stream::try_unfold(reader, next).boxed()
 }
 
-struct Reader {
+pub(super) struct Reader {
     connection: Arc<dyn Connection>,
     /// The next request.
-    request: Request,
+    pub(super) request: Request,
     lineage: Option<u64>,
     slot: Option<OwnedSemaphorePermit>,
 }
 
 impl Reader {
+    pub(super) fn new(connection: Arc<dyn Connection>, request: Request) -> Self {
+        Self { connection, request, lineage: None, slot: None }
+    }
+
+    /// Sends the request until it has a reply.
+    pub(super) async fn reply(&mut self) -> Result<Reply, QueryError> {
+        match self.slot {
+            None => self.open().await,
+            Some(_) => self.wait().await,
+        }
+    }
+
     async fn next(&mut self) -> Result<Page, QueryError> {
-        let Reply { lineage, body } = match self.slot {
-            None => self.open().await?,
-            Some(_) => self.wait().await?,
-        };
+        let Reply { lineage, body } = self.reply().await?;
         if let Some(cursor) = self.lineage.replace(lineage).filter(|known| *known != lineage) {
             return Err(QueryError::OtherLineage { cursor, current: lineage });
         }
@@ -151,6 +160,9 @@ impl Reader {
                 return Err(QueryError::MissedEvents { entity: entity(), deleted_to });
             }
             Body::Ahead(newest) => return Err(QueryError::SeqAhead { entity: entity(), newest }),
+            Body::Live(_) => {
+                return Err(AskError::malformed::<Read>("unexpected live output").into());
+            }
         };
         (self.request.phase, self.request.from) = (Phase::Wait, Start::After(through));
         Ok(Page { lineage, items, through })

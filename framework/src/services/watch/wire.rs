@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Command,
     codec::json::Json,
+    runtime::live::{Cursor, Page},
     services::query::wire::{Record, StateImage},
 };
 
@@ -28,6 +29,9 @@ pub(super) struct Request {
     /// entity is quarantined.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) awaited: Vec<String>,
+    /// Set if the watcher wants live output instead. An owner below cluster level 10 ignores it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) live: Option<Cursor>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,11 +70,13 @@ pub(crate) enum Body {
     Missed(Seq),
     /// This is the newest event, although the watcher has seen a later one.
     Ahead(Seq),
+    Live(Page),
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::runtime::live::Entry;
 
     /// Other releases rely on these bytes. Never change the expected values.
     #[test]
@@ -80,18 +86,23 @@ mod tests {
             r#"[{"phase":"open","from":"oldest","wants_state":true},"#,
             r#"{"phase":"resume","from":"now","wants_state":false},"#,
             r#"{"phase":"wait","from":{"after":3},"wants_state":false},"#,
-            r#"{"phase":"open","from":"now","wants_state":false,"awaited":["a"]}]"#,
+            r#"{"phase":"open","from":"now","wants_state":false,"awaited":["a"]},"#,
+            r#"{"phase":"wait","from":"now","wants_state":false,"live":{"channel":1,"next":2}}]"#,
         );
         let decoded: Vec<Request> = serde_json::from_str(requests).unwrap();
         assert_eq!(serde_json::to_string(&decoded).unwrap(), requests);
 
         let image = bytes::Bytes::from_static(b"p");
         let state = StateImage { revision: Seq(1), is_deleted: false, version: 2, image };
+        let join = Some(crate::runtime::live::Join { at: 5, running: [(7, 3)].into() });
+        let entries = [Entry::Started(7), Entry::Ended(7)].into();
+        let page = Page { join, entries, end: Cursor::default() };
         for (body, golden) in [
             (Body::Records(Vec::new(), Seq(4)), &b"\x09\x00\x00\x04"[..]),
             (Body::State(state), b"\x09\x01\x01\x00\x02\x01p"),
             (Body::Missed(Seq(5)), b"\x09\x02\x05"),
             (Body::Ahead(Seq(6)), b"\x09\x03\x06"),
+            (Body::Live(page), b"\x09\x04\x01\x05\x01\x07\x03\x02\x00\x07\x02\x07\x00\x00"),
         ] {
             let reply = Reply { lineage: 9, body };
             assert_eq!(postcard::to_extend(&reply, Vec::new()).unwrap(), golden);

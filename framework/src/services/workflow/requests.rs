@@ -15,7 +15,8 @@ use crate::{
         error::AskError,
         system_state::{
             Call, SystemRequest, Then, When,
-            activities::{CallKey, Stop, Waiter},
+            activities::{CallKey, Stop},
+            waits::{Wait, Waiter},
         },
     },
 };
@@ -75,7 +76,7 @@ pub(super) fn expire(retention: Duration) -> SystemRequest {
 pub(super) fn promise(command: &str) -> [SystemRequest; 2] {
     let call = |input| SystemRequest::Call { key: Some(CallKey::default()), input };
     let waiter = Waiter { command: command.to_owned(), ..Waiter::default() };
-    [with_call(&Promise, call), SystemRequest::Await(Box::new(waiter))]
+    [with_call(&Promise, call), SystemRequest::Await(Box::new(Wait { waiter, command: None }))]
 }
 
 /// Ends a promise with the reply to its update, if there is one.

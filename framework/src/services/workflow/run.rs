@@ -205,7 +205,7 @@ impl<W: Workflow, S: Command> Handle<Update<S>> for Run<W> {
             return Effect::reply(Err(UpdateError::Ended));
         }
         let mut effect = Self::signal((history, cx), &Signal(it.0), Some(Update::<S>::NAME)).effect;
-        let reply = match effect.waiter() {
+        let reply = match effect.wait() {
             Some(_) => ReplySource::Elsewhere,
             None => ReplySource::Ready(Err(UpdateError::Ended)),
         };

@@ -80,12 +80,12 @@ impl Browser {
         until(condition, async || self.evaluate(condition).await == true).await;
     }
 
-    async fn shows(&self, text: &str) {
+    pub(super) async fn shows(&self, text: &str) {
         self.until(&format!("document.body.innerText.includes({})", json!(text))).await;
     }
 
     /// Clicks an element, or types into it, once it exists.
-    async fn touch(&self, selector: &str, keys: Option<&str>) {
+    pub(super) async fn touch(&self, selector: &str, keys: Option<&str>) {
         self.until(&format!("!!document.querySelector({})", json!(selector))).await;
         let found =
             self.command("element", json!({ "using": "css selector", "value": selector })).await;
@@ -97,7 +97,7 @@ impl Browser {
         self.command(&format!("element/{id}/{action}"), body).await;
     }
 
-    async fn screenshot(&self, name: &str) {
+    pub(super) async fn screenshot(&self, name: &str) {
         if let Ok(dir) = std::env::var("DASHBOARD_SCREENSHOTS") {
             let image = self.command("screenshot", Value::Null).await;
             let image = BASE64_STANDARD.decode(image.as_str().unwrap()).unwrap();

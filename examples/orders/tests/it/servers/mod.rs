@@ -2,6 +2,7 @@
 //! `.ci/servers` installs the programs and runs them, and they fail if a program is missing.
 
 mod alerts;
+mod assistant;
 mod backups;
 #[path = "../../../../../framework/admin/tests/it/billing.rs"]
 mod billing;

@@ -36,6 +36,10 @@ bugs! {
         WatchSkipsDeleted = "watch-skips-deleted", plants node::WatchSkipsDeleted;
         /// Each attempt of a call to an activity has another idempotency key.
         KeyPerAttempt = "key-per-attempt", plants node::KeyPerAttempt;
+        /// The retry of a command that waits for another entity asks that entity again.
+        AskRepeated = "ask-repeated", plants node::RetryAsksAgain;
+        /// An attempt that has ended can still emit live output.
+        StaleAttemptEmits = "stale-attempt-emits", plants node::StaleAttemptEmits;
         /// A replayed workflow sends a command that its history already has.
         StepRepeated = "step-repeated", plants node::StepRepeated;
         /// A command is sent to a singleton actor again although it may have been handled.
@@ -101,7 +105,8 @@ impl Planted {
             Self::ParkedEventsReplayed => (&[ReadModels], "reset_while_parked"),
             Self::DeletionUnrecorded => (&[ReadModels], "release_without_projection"),
             Self::WatchSkipsDeleted => (&[Name::Watches], "snapshots_removed"),
-            Self::KeyPerAttempt => (&[Activities], "snapshots_removed"),
+            Self::KeyPerAttempt | Self::StaleAttemptEmits => (&[Activities], "snapshots_removed"),
+            Self::AskRepeated => (&[Name::Deliveries], "snapshots_removed"),
             Self::StepRepeated => (&[Name::Workflows], "snapshots_removed"),
             Self::ActorAskedAgain => (&[Name::Actors], "snapshots_removed"),
             Self::RecordSkipped | Self::RecordRepeated | Self::CheckpointAhead => {

@@ -1,13 +1,19 @@
 //! Calls from diaries to an outside system that is slow and fails. The history has each answer at
 //! most once, and counts as settled once it has them all. The system must see one key per call.
+//! [Speeches](speeches) run beside them.
 
-use super::super::prelude::*;
+use super::{super::prelude::*, speeches};
 
 pub(crate) struct Activities;
 
 impl Feature for Activities {
-    fn work<'a>(&'a self, swarm: &'a Swarm, rng: Rng) -> Step<'a> {
-        Box::pin(async move {
+    fn register(&self, _: &World, _: &Process, builder: NodeBuilder) -> NodeBuilder {
+        speeches::register(builder)
+    }
+
+    fn work<'a>(&'a self, swarm: &'a Swarm, mut rng: Rng) -> Step<'a> {
+        let speeches = speeches::speak_and_listen(swarm, rng.fork());
+        let calls = async move {
             let mut client = Client::new(swarm, rng);
             while client.pause(1).await {
                 let from = client.diary(None);
@@ -15,13 +21,14 @@ impl Feature for Activities {
                 client.add(from, Entry::Called).await;
             }
             Ok(())
-        })
+        };
+        Box::pin(async { futures_util::try_join!(calls, speeches).map(drop) })
     }
 
     fn check<'a>(&'a self, swarm: &'a Swarm, _: Rng) -> Step<'a> {
         let is_answer = |entry| matches!(entry, Entry::Answered(_));
         swarm.run.acted(Name::Activities, swarm.contents().having(is_answer));
-        Box::pin(async { check_keys(swarm) })
+        Box::pin(async { speeches::check(swarm).await.and_then(|()| check_keys(swarm)) })
     }
 }
 

@@ -94,7 +94,11 @@ impl Brokers {
 }
 
 impl Feature for Brokers {
-    fn register(&self, _: &World, _: &Process, builder: NodeBuilder) -> NodeBuilder {
+    fn register(&self, world: &World, _: &Process, builder: NodeBuilder) -> NodeBuilder {
+        let builder = builder.register(self.1.clone());
+        if world.layout().is_scratch {
+            return builder;
+        }
         let publisher = Publisher::new(self.0.clone(), "out", |change| {
             let both = change.event().zip(entities::diary_of(&change.entity));
             let message =
@@ -102,7 +106,6 @@ impl Feature for Brokers {
             both.map(message).transpose()
         });
         let publisher = ProjectionSpec::new("published", entities::query::<0>(), publisher);
-        let builder = builder.register(self.1.clone());
         builder.source(Source::new(self.0.clone(), "in", route).readers(2)).project(publisher)
     }
 

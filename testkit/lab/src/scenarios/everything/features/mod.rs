@@ -2,6 +2,7 @@
 
 mod activities;
 mod actors;
+mod asks;
 mod backups;
 mod brokers;
 mod deliveries;
@@ -18,6 +19,7 @@ mod requests;
 mod restores;
 mod restoring;
 mod sites;
+mod speeches;
 mod splits;
 mod tells;
 mod tenants;

@@ -227,10 +227,16 @@ impl Swarm {
         features.retain(|name| {
             matches!(
                 name,
-                Name::Deliveries | Name::Requests | Name::Releases | Name::Encryption | Name::Sites
+                Name::Deliveries
+                    | Name::Activities
+                    | Name::Requests
+                    | Name::Releases
+                    | Name::Encryption
+                    | Name::Sites
+                    | Name::Brokers
             )
         });
-        Layout::new(STANDALONE, 2, features)
+        Layout { is_scratch: true, ..Layout::new(STANDALONE, 2, features) }
     }
 
     /// Creates machines with empty disks.

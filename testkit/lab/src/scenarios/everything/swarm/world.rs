@@ -31,11 +31,14 @@ pub(crate) struct Layout {
     pub(crate) bucket: Option<Arc<Bucket>>,
     /// The number of the site that this is.
     pub(crate) site: Option<usize>,
+    /// Whether this only holds a copy of the data, and takes no part in the work.
+    pub(crate) is_scratch: bool,
 }
 
 impl Layout {
     pub(crate) fn new(nodes: u32, shards: u16, features: BTreeSet<Name>) -> Self {
-        Self { nodes, shards, features, config: BTreeMap::new(), bucket: None, site: None }
+        let config = BTreeMap::new();
+        Self { nodes, shards, features, config, bucket: None, site: None, is_scratch: false }
     }
 }
 
