@@ -229,6 +229,21 @@ async fn changed_expression_applies_from_then_on() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn occurrence_lists_entities_through_its_node() {
+    let (world, (listed, mut lists)) = (World::new(), tokio::sync::mpsc::unbounded_channel());
+    let list = move |occurrence: Occurrence| {
+        let listed = listed.clone();
+        async move { Ok(listed.send(occurrence.node().await.keys::<Account>(None, 9).await?)?) }
+    };
+    let node = world.builder().env(env_with(WallClock::starting_at(START)));
+    let node = node.register(Account::default()).scheduled("bill", each_minute(), list);
+    let node = node.start().await.unwrap();
+    node.entity::<Account>("a").unwrap().ask(Add { by: 1 }).await.unwrap();
+    assert_eq!(lists.recv().await.unwrap(), ["a"]);
+    finish(node).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn invalid_schedules_are_rejected() {
     let world = World::new();
     let idle = async |_: Occurrence| Ok(());

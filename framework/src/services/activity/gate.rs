@@ -97,7 +97,8 @@ impl Recent {
 
     fn add(&mut self, limit: Limit, key: u64, now: Instant) {
         if let Some((_, period)) = limit.rate {
-            self.ends.push_back((now + period, key));
+            // Some turns take longer than others to reach their node.
+            self.ends.push_back((now + period + (period / 50).min(MAX_PAUSE), key));
             *self.counts.entry(key).or_default() += 1;
         }
     }

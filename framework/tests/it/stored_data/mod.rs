@@ -4,6 +4,7 @@
 
 mod app;
 mod archive;
+mod asks;
 mod coordinators;
 mod growing;
 mod old_peers;

@@ -15,7 +15,7 @@ use super::{
         Account, App, Counter, DEPOSITS, Deposit, INCREMENTS, Increment, Mode, SEGMENT_BYTES,
         SHARDS, StartWork, TIMEOUT, digest, request_id,
     },
-    archive, assert_has_sealed_and_active_files, coordinators, member_dir, pairs, requests,
+    archive, asks, assert_has_sealed_and_active_files, coordinators, member_dir, pairs, requests,
     shut_down, sources, trees, until, waiters, work,
 };
 
@@ -39,6 +39,7 @@ async fn write_fixture() {
     save(format!("{prefix}-trees.bin"), trees::write).await;
     save(format!("{prefix}-sources.bin"), sources::write).await;
     save(format!("{prefix}-requests.bin"), requests::write).await;
+    save(format!("{prefix}-asks.bin"), asks::write).await;
 }
 
 /// Writes a fixture, unless its file has contents already.

@@ -93,6 +93,16 @@ fn files() {
 }
 
 #[test]
+fn chats() {
+    let line = "chats --callers 2 --entities 4 --tokens 3 --backlog 100 --seconds 0.02 --json";
+    let row = &results(BENCH, line)[0];
+    let fields = "log_bytes_over_silent unstored_over_reads asks_over_writes quiet_wait with_limit";
+    for field in fields.split(' ').chain(["rate_over_limit"]) {
+        assert!(row[field].is_number(), "{field}: {row}");
+    }
+}
+
+#[test]
 fn requests() {
     bench("requests --ids 100 --commands 20", 1, "commands_per_s over_new_entity rss_mib");
 }

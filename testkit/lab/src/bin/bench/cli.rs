@@ -50,6 +50,7 @@ pub(crate) enum Benchmark {
     Files(Files),
     Spawn(Spawn),
     Requests(Requests),
+    Chats(Chats),
     Instructions(Instructions),
     Commands(Commands),
     Steady(Steady),
@@ -361,6 +362,36 @@ pub(crate) struct Requests {
     /// Send the same commands without ids, to show what the events alone cost.
     #[arg(long)]
     pub without_ids: bool,
+}
+
+/// Asks, unstored state, live output and flow control, on three nodes in this process.
+///
+/// `log_bytes_over_silent` compares the log's growth for answers with and without emitted tokens.
+/// `unstored_over_reads` and `asks_over_writes` are the median ratios of five rounds of rates; an
+/// asking command and the asked one each persist an event. `quiet_wait` is the longest time until a
+/// call begins beside another tenant's backlog, in durations of a call (100 ms), with 16 calls at once
+/// on each node. `with_limit` is the same with 16 in the cluster. `rate_over_limit` is the rate at
+/// which calls begin under a cluster-wide limit, during ten times `--seconds`.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Chats {
+    /// Number of concurrent callers.
+    #[arg(long, default_value_t = 64, value_parser = count)]
+    pub callers: usize,
+    /// Number of entities that they send commands to.
+    #[arg(long, default_value_t = 1_000, value_parser = count)]
+    pub entities: usize,
+    /// Number of tokens in an answer.
+    #[arg(long, default_value_t = 500, value_parser = count)]
+    pub tokens: usize,
+    /// Number of calls in the backlog.
+    #[arg(long, default_value_t = 100_000, value_parser = count)]
+    pub backlog: usize,
+    /// The limit on the calls per second.
+    #[arg(long, default_value_t = 50, value_parser = count)]
+    pub rate: usize,
+    /// Duration of each measurement of a rate, in seconds.
+    #[arg(long, default_value_t = 2.0, value_parser = seconds)]
+    pub seconds: f64,
 }
 
 /// Idle entities: activation rate and memory per entity.

@@ -25,8 +25,16 @@ pub(crate) fn configs(dir: &Path, count: u32) -> Result<Vec<Config>> {
     (1..).zip(&addresses).map(config).collect()
 }
 
-/// Starts the nodes, and waits until no shard is moving.
+/// Starts nodes that host [`Notes`].
 pub(crate) async fn start(configs: &[Config], callers: usize) -> Result<Vec<Node>> {
+    start_with(configs, |node| node.register(Notes::for_callers(callers))).await
+}
+
+/// Starts the nodes, and waits until no shard is moving.
+pub(crate) async fn start_with(
+    configs: &[Config],
+    register: impl Fn(NodeBuilder) -> NodeBuilder,
+) -> Result<Vec<Node>> {
     let mut nodes = Vec::new();
     for config in configs {
         let builder = match configs.len() {
@@ -36,7 +44,7 @@ pub(crate) async fn start(configs: &[Config], callers: usize) -> Result<Vec<Node
             _ => Node::clustered(config.clone()).bootstrap(nodes.is_empty()),
         };
 
-        nodes.push(builder.register(Notes::for_callers(callers)).start().await?);
+        nodes.push(register(builder).start().await?);
     }
     let is_settled = || {
         nodes[0].cluster().is_none_or(|cluster| {

@@ -15,7 +15,7 @@
 //! | `load` | opening a log, and the events to write |
 //! | `entity` | the entity used by the benchmarks, and a node that hosts it |
 //! | `in_process` | nodes and clusters in this process |
-//! | `append`, `files`, `spawn`, `requests`, `instructions`, `admin`, `backup` | one benchmark each |
+//! | `append`, `files`, `spawn`, `requests`, `chats`, `instructions`, `admin`, `backup` | one benchmark each |
 //! | `cluster/` | benchmarks on clusters of real processes |
 //! | `draw`, `chart` | charts of the results |
 
@@ -23,6 +23,7 @@ mod admin;
 mod append;
 mod backup;
 mod chart;
+mod chats;
 mod cli;
 mod cluster;
 mod draw;
@@ -95,6 +96,7 @@ async fn perform(run: &Run, benchmark: &Benchmark) -> Result<(), Failure> {
         Benchmark::Files(args) => files::run(run, args).await,
         Benchmark::Spawn(args) => spawn::run(run, args).await,
         Benchmark::Requests(args) => requests::run(run, args).await,
+        Benchmark::Chats(args) => chats::run(run, args).await,
         Benchmark::Instructions(args) => instructions::run(run, args).await,
         Benchmark::Admin(args) => admin::run(run, args).await,
         Benchmark::Backup(args) => backup::run(run, args).await,
