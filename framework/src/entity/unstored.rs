@@ -25,6 +25,10 @@ impl Unstored {
         result
     }
 
+    pub(crate) fn clear(&self) {
+        self.0.lock().clear();
+    }
+
     pub(crate) fn is_used(&self) -> bool {
         !self.0.lock().is_empty()
     }

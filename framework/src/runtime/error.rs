@@ -170,6 +170,12 @@ pub enum NodeError {
         /// The name of the activity's input.
         activity: &'static str,
     },
+    /// An activity has a [`Limit`](crate::activity::Limit) that allows no attempts.
+    #[error("the activity {activity:?} has a limit of 0; raise it, or leave it out for no limit")]
+    ZeroLimit {
+        /// The name of the activity's input.
+        activity: &'static str,
+    },
     /// A kind handles the result of an activity that is not registered.
     #[error(
         "the kind {kind:?} calls the activity {activity:?}; register it with `NodeBuilder::activity`"

@@ -7,7 +7,10 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     fmt, mem,
-    sync::{Arc, Weak},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
     time::Duration,
 };
 
@@ -144,6 +147,16 @@ impl Outputs {
         }
     }
 
+    /// Ends the output of an entity's running attempts, so that no new subscriber gets it.
+    pub(crate) fn end_all(&self, entity: &EntityId) {
+        let Some(channel) = self.0.get(entity).map(|it| it.clone()) else { return };
+        channel.change(|entries| {
+            mem::take(&mut entries.running)
+                .into_keys()
+                .for_each(|it| entries.push(Entry::Ended(it)));
+        });
+    }
+
     /// Drops a channel's old entries, and then the channel itself once it is unused.
     async fn sweep(self: Arc<Self>, entity: EntityId, channel: Weak<Channel>) {
         let mut old = 0;
@@ -205,6 +218,8 @@ pub(crate) struct Emitter {
     entity: EntityId,
     epoch: Option<Term>,
     call: u64,
+    /// Whether the entity has been deleted since it made the call.
+    is_orphan: Arc<AtomicBool>,
     state: Mutex<State>,
 }
 
@@ -219,10 +234,14 @@ enum State {
 pub(crate) struct EndOutput(pub(crate) Arc<Emitter>);
 
 impl Emitter {
-    pub(crate) fn new(shared: &Arc<NodeContext>, entity: &EntityId, call: u64) -> Arc<Self> {
+    pub(crate) fn new(
+        shared: &Arc<NodeContext>,
+        entity: &EntityId,
+        (call, is_orphan): (u64, Arc<AtomicBool>),
+    ) -> Arc<Self> {
         let epoch = shared.shard(shared.map.of(entity)).and_then(|shard| shard.hold.epoch());
         let (shared, entity) = (Arc::downgrade(shared), entity.clone());
-        Arc::new(Self { shared, entity, epoch, call, state: Mutex::new(State::Silent) })
+        Arc::new(Self { shared, entity, epoch, call, is_orphan, state: Mutex::new(State::Silent) })
     }
 
     pub(crate) fn emit(&self, value: Emitted) {
@@ -234,8 +253,10 @@ impl Emitter {
             let channel = Outputs::open(&shared, &self.entity, epoch);
             let began = channel.change(|entries| {
                 let began = entries.end();
-                entries.running.insert(call, began);
-                entries.push(Entry::Started(call));
+                if !self.is_orphan.load(SeqCst) {
+                    entries.running.insert(call, began);
+                    entries.push(Entry::Started(call));
+                }
                 began
             });
             *state = State::Emitting(channel, began);

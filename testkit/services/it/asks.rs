@@ -211,6 +211,16 @@ fn rejected_ask_names_its_cause_and_an_operator_ends_it() {
 }
 
 #[test]
+fn deletion_drops_the_answer_of_a_first_command() {
+    passes(sim(), 1, async |world: World| {
+        let chat = world.node(1).unwrap().entity::<Chat>("c").unwrap();
+        chat.post("w".into(), "x".repeat(13)).await.unwrap_err();
+        chat.delete().await.unwrap();
+        assert_eq!(chat.spent().await.unwrap(), 0);
+    });
+}
+
+#[test]
 fn command_that_can_be_rejected_returns_a_token() {
     passes(sim().nodes(1), 1, async |world: World| {
         let wallet = world.node(1).unwrap().entity::<Wallet>("w").unwrap();

@@ -174,3 +174,13 @@ fn failover_exceeds_a_rate_by_at_most_as_much_again() {
         });
     }
 }
+
+#[test]
+fn limit_of_zero_is_refused() {
+    let (none, never) = (Limit::default().concurrency(0), Limit::default().rate(0, secs(1)));
+    for settings in [strict().limit(none), strict().limit_per_key(never)] {
+        let kit =
+            EntityTestKit::builder(Caller).activity(settings, with_state(Starts::default(), work));
+        assert_mentions(&failure_message(|| kit.start()), &["\"Work\" has a limit of 0"]);
+    }
+}

@@ -190,3 +190,22 @@ fn handler_emits_without_a_write_and_a_large_value_is_refused() {
         assert!(world.node(owner).unwrap().inspect().entity(room.id()).await.unwrap().is_none());
     });
 }
+
+#[test]
+fn deletion_ends_the_output_and_the_unstored_state() {
+    // The call has either emitted values before the deletion, or has yet to make its next attempt.
+    for failures in [0, 1] {
+        passes(sim(), 1, async |world: World| {
+            let (room, _) = room(&world).await;
+            room.enter().await.unwrap();
+            room.speak(100, 1, failures).await.unwrap();
+            world.advance(millis(100)).await;
+            assert!(room.delete().await.unwrap());
+            assert_eq!(room.enter().await.unwrap(), 1);
+            let mut output = Subscription::to(&room).await.unwrap();
+            assert_eq!(read(&mut output).await, "");
+            room.speak(2, 1, 0).await.unwrap();
+            assert_eq!(read(&mut output).await, "[0 1 ]");
+        });
+    }
+}

@@ -110,7 +110,8 @@ impl StateMachine {
         (deletes, creates): (bool, bool),
         delivers: bool,
     ) -> Result<Option<Written>, Halt> {
-        let marker = if deletes && (creates || self.exists()) {
+        // A command that waits could create the entity later.
+        let marker = if deletes && (creates || self.exists() || !self.meta.waits().is_empty()) {
             Reserved::Deleted { settled: !delivers && self.meta.pending_deliveries() == 0 }
         } else if !creates && self.is_deleted() {
             Reserved::StillDeleted {}
@@ -122,6 +123,7 @@ impl StateMachine {
 
     /// Makes an effect end what a deletion ends in memory.
     fn stop_for_deletion(&self, effect: &mut ErasedEffect) {
+        self.context.unstored.clear();
         effect.after.timers = self.timers.as_ref().map(|it| it.cancellations()).unwrap_or_default();
         // A command that stashes itself would otherwise be handled again and again.
         effect.unstash |= !effect.stash;

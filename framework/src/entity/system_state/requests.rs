@@ -12,7 +12,7 @@ use super::{
     inbox::{DedupResult, Inbox, PartitionId, SenderId},
     outbox::{MAX_DEAD_LETTERS, floor},
     reminders::Reminders,
-    waits::{Awaited, Wait},
+    waits::{Awaited, Blocker, Sender, Wait},
 };
 use crate::entity::{
     call_options::{CallOptions, Place},
@@ -119,6 +119,17 @@ pub(crate) enum Denied {
 }
 
 impl SystemState {
+    /// Returns the ask of this entity that keeps it from replying to a delivery.
+    pub(crate) fn blocker_of(&self, from: &EntityId, number: u64) -> Option<Blocker> {
+        let own = self.waits().of_sender(|| Some(Sender::Delivery { from: from.clone(), number }));
+        let Awaited::Ask(ask) = self.waits().exclusive.or(own)? else { return None };
+        let (from, since) = (from.clone(), Timestamp(0));
+        let delivery = Origin::Delivery { from, number, since, wants_reply: true };
+        let (to, head) = self.queue_of(ask)?;
+        let blocker = Blocker { ask, to, head, has_begun: own.is_some() };
+        (self.classify(&delivery) == DedupResult::New).then_some(blocker)
+    }
+
     /// Classifies a command from this origin, for example as new or as a duplicate.
     pub(crate) fn classify(&self, origin: &Origin) -> DedupResult {
         let is_open = match origin {

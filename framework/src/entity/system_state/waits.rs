@@ -2,10 +2,10 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use duractor_journal::{EntityId, RequestId, Timestamp};
+use duractor_journal::{EntityId, RequestId};
 use serde::{Deserialize, Serialize};
 
-use super::{Call, DedupResult, Origin, Section, SystemState};
+use super::{Call, Section, SystemState};
 
 /// The work for which a command waits. This type is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -142,16 +142,5 @@ impl SystemState {
         let outbox = self.outbox().filter(|outbox| !outbox.outcomes().contains_key(&ask))?;
         let to = &outbox.pending().get(&ask)?.to;
         Some((to.clone(), outbox.next_to(to)?.0))
-    }
-
-    /// Returns the ask of this entity that keeps it from replying to a delivery.
-    pub(crate) fn blocker_of(&self, from: &EntityId, number: u64) -> Option<Blocker> {
-        let own = self.waits().of_sender(|| Some(Sender::Delivery { from: from.clone(), number }));
-        let Awaited::Ask(ask) = self.waits().exclusive.or(own)? else { return None };
-        let (from, since) = (from.clone(), Timestamp(0));
-        let delivery = Origin::Delivery { from, number, since, wants_reply: true };
-        let (to, head) = self.queue_of(ask)?;
-        let blocker = Blocker { ask, to, head, has_begun: own.is_some() };
-        (self.classify(&delivery) == DedupResult::New).then_some(blocker)
     }
 }

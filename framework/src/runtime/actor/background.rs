@@ -503,6 +503,13 @@ impl Incarnation {
         }
     }
 
+    /// Tells the calls that have begun that the entity is deleted.
+    pub(super) fn orphan_calls(&self) {
+        for (control, _) in self.background_work.inner.iter().flat_map(|it| it.begun.values()) {
+            control.is_orphan.store(true, SeqCst);
+        }
+    }
+
     fn begin_calls(&mut self, now: Timestamp) {
         let (Some(core), Some(inner)) = (&self.core, &mut self.background_work.inner) else {
             return;

@@ -61,14 +61,17 @@ impl Incarnation {
         revision: Seq,
         command: Option<&'static str>,
     ) {
+        if after.deleted {
+            self.mailbox.kind.shared.observed.deletions.fetch_add(1, Relaxed);
+            // The key's next user must not see the output of earlier calls.
+            self.orphan_calls();
+            self.mailbox.kind.shared.state::<Arc<Outputs>>().end_all(&self.mailbox.id);
+        }
         if let Some(committed) = after.kept {
             self.start_due_work(committed);
         }
         for (span, side) in after.side_effects {
             span.in_scope(|| self.side(side, revision, command));
-        }
-        if after.deleted {
-            self.mailbox.kind.shared.observed.deletions.fetch_add(1, Relaxed);
         }
         let may_retire = || self.core.as_ref().is_some_and(|core| core.may_retire());
         if after.retire && matches!(self.end, End::No) && may_retire() {

@@ -79,6 +79,8 @@ pub(crate) struct CallWork {
 pub(crate) struct CallControl {
     /// Set by the task before it begins an attempt, or by the entity to prevent that.
     pub(crate) has_begun: AtomicBool,
+    /// Whether the entity has been deleted since it made the call.
+    pub(crate) is_orphan: Arc<AtomicBool>,
     /// The call's committed revision and stop.
     latest: Mutex<(u64, Option<Stop>)>,
     changed: Notify,
@@ -87,7 +89,8 @@ pub(crate) struct CallControl {
 impl CallControl {
     pub(super) fn new(call: &PendingCall) -> Self {
         let latest = Mutex::new((call.revision, call.stop.clone()));
-        Self { has_begun: call.stop.is_some().into(), latest, changed: Notify::new() }
+        let is_orphan = Arc::new(AtomicBool::new(!call.wants_result));
+        Self { has_begun: call.stop.is_some().into(), is_orphan, latest, changed: Notify::new() }
     }
 
     /// Notifies the task if the call has changed.

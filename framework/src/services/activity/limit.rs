@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// A limit on the attempts of an activity, on all nodes together. The default limits nothing. See
+/// A limit on the attempts of an activity, on all nodes together. The default limits nothing,
+/// and a node refuses a limit of zero. See
 /// [`ActivitySettings::limit`](super::ActivitySettings::limit).
 // Nodes exchange this type, so its fields must stay in this order.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,15 +16,18 @@ pub struct Limit {
 }
 
 impl Limit {
-    /// Sets how many attempts run at once. The minimum is 1.
+    /// Sets how many attempts run at once.
     pub fn concurrency(self, attempts: u32) -> Self {
-        Self { concurrency: Some(attempts.max(1)), ..self }
+        Self { concurrency: Some(attempts), ..self }
     }
 
-    /// Sets how many attempts begin in any `period`. The minimum is 1, and the period is at most a
-    /// year.
+    /// Sets how many attempts begin in any `period`. The period is at most a year.
     pub fn rate(self, attempts: u32, period: Duration) -> Self {
         let period = period.min(Duration::from_hours(365 * 24));
-        Self { rate: Some((attempts.max(1), period)), ..self }
+        Self { rate: Some((attempts, period)), ..self }
+    }
+
+    pub(super) fn is_zero(self) -> bool {
+        self.concurrency == Some(0) || self.rate.is_some_and(|(attempts, _)| attempts == 0)
     }
 }

@@ -122,6 +122,11 @@ impl Service for ActivityService {
             let activity = activity_of(name).filter(is_missing)?;
             Some((shape.key.kind.clone(), activity.to_owned()))
         });
+        for (&activity, runner) in &self.runners.0 {
+            if runner.settings.limit.is_zero() || runner.settings.limit_per_key.is_zero() {
+                return Err(NodeError::ZeroLimit { activity });
+            }
+        }
         self.duplicate.map_or(Ok(()), |activity| Err(NodeError::DuplicateActivity { activity }))
     }
 

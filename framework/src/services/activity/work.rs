@@ -132,7 +132,8 @@ async fn attempt(
     let saved = call.details.as_ref().and_then(|details| details.checkpoint.clone());
     let (entity, signals) = (mailbox.id.clone(), Arc::new(Signals::new(saved)));
     let node = mailbox.kind.shared.node.clone();
-    let output = Emitter::new(&mailbox.kind.shared, &entity, work.number);
+    let output =
+        Emitter::new(&mailbox.kind.shared, &entity, (work.number, control.is_orphan.clone()));
     let attempt =
         Attempt { entity, key: uuid(key), number, signals: signals.clone(), output, node };
     let (tracer, name) = (mailbox.kind.shared.tracer.as_deref(), &*call.input.command);

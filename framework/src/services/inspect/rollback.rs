@@ -14,7 +14,7 @@ use crate::{
     },
     entity::{
         state_machine::image,
-        system_state::{Call, SystemState, is_reserved},
+        system_state::{Call, SystemState, is_reserved, waits::Awaited},
     },
     runtime::node_context::NodeContext,
 };
@@ -143,6 +143,8 @@ impl Rollback {
         let deliveries = state.outbox().into_iter().flat_map(|it| it.pending().values());
         let work =
             reminders.map(|it| (id, &it.call)).chain(deliveries.map(|it| (&it.to, &it.call)));
+        let asks = state.waits().asks().filter_map(|it| state.waits().get(Awaited::Ask(it)));
+        let work = work.chain(asks.filter_map(|wait| Some((id, wait.command.as_ref()?))));
         let mut keys = work.map(|(to, Call { command, version, .. })| {
             let subject = Subject::Command { name: command.clone(), version: *version };
             Key { kind: to.kind().to_owned(), subject }

@@ -328,7 +328,8 @@ impl Swarm {
             let read = self.read(world).await;
             let pending = |contents: &Contents| -> Checked<_> {
                 let record = contents.unconsumed(&self.state().records)?;
-                Ok(contents.undelivered()?.or(record.filter(|_| world.has(Name::Brokers))))
+                let reads_records = world.has(Name::Brokers) && !world.layout().is_scratch;
+                Ok(contents.undelivered()?.or(record.filter(|_| reads_records)))
             };
             match read.and_then(|contents| Ok((pending(&contents)?, contents))) {
                 Ok((Some(write), _)) => Err(format!("delivery or record {write} was not applied")),
