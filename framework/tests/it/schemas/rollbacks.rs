@@ -167,6 +167,49 @@ async fn check_of_a_rollback_names_the_entities_that_would_be_quarantined() {
     finish(node).await;
 }
 
+/// Defines a kind whose command `post` asks a meter, which no node has registered.
+macro_rules! poster {
+    ($module:ident, $version:literal, $($field:tt)*) => {
+        mod $module {
+            use super::{old::*, *};
+
+            pub(super) struct Poster;
+
+            #[entity(kind = "poster")]
+            impl Poster {
+                fn apply((): &mut (), _: &Used) {}
+
+                #[command(version = $version)]
+                pub(super) fn post($($field)*) -> Effect<Self, ()> {
+                    Effect::ask::<Meter, _, _>("m", old::Add { units: 1 })
+                }
+
+                #[handle]
+                fn added(_: duractor::entities::Answered<Post, old::Add>) {}
+            }
+        }
+    };
+}
+
+poster!(first, 1,);
+poster!(second, 2, #[command(since = 2)] _language: u8);
+
+#[tokio::test(start_paused = true)]
+async fn check_of_a_rollback_names_a_waiting_command_that_would_be_unreadable() {
+    let (world, dir) = (World::new(), tempfile::tempdir().unwrap());
+    let path = dir.path().join("schemas.jsonl");
+    world.builder().register(first::Poster).schema_file(&path).update(true).check().unwrap();
+    let release = std::fs::read_to_string(path).unwrap().parse().unwrap();
+    let node = world.builder().register(second::Poster).start().await.unwrap();
+    for (key, _language) in [("plain", 0), ("german", 1)] {
+        let poster = node.entity::<second::Poster>(key).unwrap();
+        poster.ask(second::Post { _language }).await.unwrap_err();
+    }
+    let found = node.inspect().rollback_obstacles(&release, Default::default(), 10).await;
+    assert_eq!(Vec::from_iter(found.items.iter().map(|it| it.entity.key())), ["german"]);
+    finish(node).await;
+}
+
 #[derive(Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 struct OldReceipt {
     cents: u64,
