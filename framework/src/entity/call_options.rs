@@ -17,7 +17,7 @@ pub struct CallOptions {
     pub(crate) heartbeat_timeout: Option<Duration>,
     pub(crate) backoff: Option<(Duration, Duration)>,
     pub(crate) max_attempts: Option<u32>,
-    /// It is stored separately.
+    /// The key and the priority, which are stored in their own event.
     #[serde(skip)]
     pub(crate) place: Place,
 }

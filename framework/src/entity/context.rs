@@ -120,8 +120,8 @@ impl Context {
     /// [`entity`](macro@crate::entity) does this for an `#[unstored]` parameter.
     ///
     /// The value exists only in memory, so changing it writes nothing. It starts as `T::default()`,
-    /// and does so again whenever the entity is passivated, restarts, moves or is deleted. A change stays even
-    /// if the command then fails.
+    /// and does so again whenever the entity is passivated, restarts, moves or is deleted. A change
+    /// stays even if the command then fails.
     ///
     /// Transactions and stale reads reject a command that calls this. A clone of the context, such
     /// as that of a lookup, does not have the entity's values.

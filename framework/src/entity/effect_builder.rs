@@ -101,8 +101,9 @@ macro_rules! parts {
             self
         }
 
-        /// Gives its own timeouts, retries, key and priority to the call that this effect has added last, with
-        /// [`call`](Self::call) or [`wait_for`](Effect::wait_for). Does nothing if there is none.
+        /// Gives its own timeouts, retries, key and priority to the call that this effect has added
+        /// last, with [`call`](Self::call) or [`wait_for`](Effect::wait_for). Does nothing if there
+        /// is none.
         pub fn with_options(mut self, options: CallOptions) -> Self {
             let requests = &mut self.effect.requests;
             let is_call = |it: &SystemRequest| {

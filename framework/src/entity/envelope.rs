@@ -90,7 +90,7 @@ struct Caller {
     reply: Option<Reply>,
     /// The digest of the command, once it has been asked for.
     fields: Option<Fields>,
-    /// The same for its encoding.
+    /// The encoded command, which is stored if the command waits.
     encoded: Option<Box<Call>>,
     is_checked: bool,
 }

@@ -16,7 +16,7 @@ const CALL: Duration = millis(100);
 struct Failed;
 
 commands! {
-    /// The first attempt for the customer "busy" is told to come back later.
+    /// The first attempt for the customer "busy" fails with `retry_after`.
     struct Work(String) -> ();
 }
 

@@ -33,7 +33,7 @@ impl Lane {
     }
 }
 
-/// The latest turn of each tenant. The tenant that has gone without one longest is next.
+/// The latest turn of each tenant. Tenants are served in round-robin order.
 #[derive(Default)]
 pub(super) struct Rota {
     latest: BTreeMap<Tenant, u64>,

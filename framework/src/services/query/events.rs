@@ -31,7 +31,8 @@ use super::{
 /// interleaved by timestamp.
 ///
 /// The stream continues through shard moves and node failures. It reads up to two pages per shard
-/// ahead, and reads them again if its consumer stalls or other streams need the memory. Dropping the future of `next` loses nothing.
+/// ahead, and reads them again if its consumer stalls or other streams need the memory. Dropping
+/// the future of `next` loses nothing.
 ///
 /// # Errors
 ///
