@@ -37,7 +37,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
-use super::common::Problem;
+use super::{activities::PendingCall, common::Problem};
 
 /// A shard whose entities are missing from a list, in whole or in part.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -177,9 +177,12 @@ pub struct EntitySummary {
     pub abandoned_total: u64,
     /// The first 1,000 reminders, ordered by name.
     pub reminders: Vec<Reminder>,
+    /// The oldest 1,000 pending calls to activities.
+    #[serde(default)]
+    pub calls: Vec<PendingCall>,
     /// The id of the transaction for which the entity is prepared, if any.
     pub transaction: Option<String>,
-    /// Why the deliveries and reminders cannot be read, in which case none are listed.
+    /// Why the deliveries, reminders and calls cannot be read, in which case none are listed.
     pub error: Option<String>,
     /// Whether the entity is deleted.
     #[serde(default)]

@@ -58,7 +58,7 @@ pub enum ErasureStage {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 pub struct Erasures {
-    /// The oldest ones, oldest first.
+    /// A page of them, oldest first.
     pub erasures: Vec<ErasureInfo>,
     /// The number of all.
     pub total: u64,

@@ -102,7 +102,7 @@ pub struct DeadLetterRequest {
     pub seq: Option<u64>,
 }
 
-/// The first dead letters of a projection.
+/// A page of a projection's dead letters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 pub struct DeadLetters {

@@ -98,7 +98,7 @@ pub struct RecordPlace {
     pub offset: u64,
 }
 
-/// The first dead letters of a source.
+/// A page of a source's dead letters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 pub struct DeadRecords {

@@ -109,6 +109,9 @@ pub struct WorkInfo {
     /// number. An error can quote a payload; see [`redact`](crate::inspect::redact).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub delivery_errors: BTreeMap<u64, String>,
+    /// The oldest 1,000 pending calls to activities.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub calls: Vec<CallInfo>,
 }
 
 /// A quarantined entity.

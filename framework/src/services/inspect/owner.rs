@@ -27,6 +27,7 @@ use crate::{
         event_sourced::EventSourced,
         pending_work::PendingWork,
         system_state::{
+            SystemState,
             activities::{PendingCall, Stop},
             is_reserved,
             retry::Retry,
@@ -204,6 +205,7 @@ async fn describe(
             abandoned_total: dead,
             reminders,
             transaction: state.held().map(|held| held.id.clone()),
+            calls: calls_of(entity, &state).take(MAX_LISTED).collect(),
         }
     });
     let kind = shared.registry(entity.kind());
@@ -230,13 +232,16 @@ fn abandoned(shared: &NodeContext, entity: EntityId) -> Visit<'_, Abandoned> {
 
 fn calls(shared: &NodeContext, entity: EntityId) -> Visit<'_, CallInfo> {
     Box::pin(async move {
-        let info = |(&number, call): (_, &PendingCall)| {
-            let PendingCall { input, since, failures, last_error, due, .. } = call.clone();
-            let (from, activity) = (entity.clone(), input.command);
-            (number, CallInfo { from, number, activity, since, failures, last_error, due })
-        };
         let state = stored::system_state(shared, &entity).await?;
-        Ok(state.calls().iter().map(|(number, call)| (number, &**call)).map(info).collect())
+        Ok(calls_of(&entity, &state).map(|call| (call.number, call)).collect())
+    })
+}
+
+fn calls_of(entity: &EntityId, state: &SystemState) -> impl Iterator<Item = CallInfo> {
+    state.calls().iter().map(|(&number, call)| {
+        let PendingCall { input, since, failures, last_error, due, .. } = (**call).clone();
+        let (from, activity) = (entity.clone(), input.command);
+        CallInfo { from, number, activity, since, failures, last_error, due }
     })
 }
 

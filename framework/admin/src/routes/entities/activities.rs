@@ -28,21 +28,23 @@ async fn pending_calls(
     let (from, limit) = (page.cursor()?, context.page_size(page.limit)?);
     let node = context.node()?;
     let found = node.inspect().calls(from, limit).await;
-    let now = node.env().clock.now();
-    let call = |call: CallInfo| PendingCall {
+    Ok(Json(CallPage {
+        calls: found.items.into_iter().map(|call| pending_call(call, node, &user)).collect(),
+        next: found.next.map(|next| next.to_string()),
+        unreachable: problems(found.gaps),
+    }))
+}
+
+pub(super) fn pending_call(call: CallInfo, node: &Node, user: &User) -> PendingCall {
+    PendingCall {
         from: name(&call.from),
         number: call.number,
         activity: call.activity,
         since_ms: call.since.0,
         failures: call.failures,
-        last_error: call.last_error.map(|error| visible(&error, &user).0),
-        retry_at_ms: (call.due > now).then_some(call.due.0),
-    };
-    Ok(Json(CallPage {
-        calls: found.items.into_iter().map(call).collect(),
-        next: found.next.map(|next| next.to_string()),
-        unreachable: problems(found.gaps),
-    }))
+        last_error: call.last_error.map(|error| visible(&error, user).0),
+        retry_at_ms: (call.due > node.env().clock.now()).then_some(call.due.0),
+    }
 }
 
 /// Makes a call's next attempt due at once.

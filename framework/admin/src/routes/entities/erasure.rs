@@ -2,7 +2,7 @@
 
 use duractor::erasure::{self, EraseError, ErasureStatus};
 
-use super::{EntityPath, KeyParams, problems};
+use super::{EntityPath, KeyParams, problems, window::Window};
 use crate::{
     api::{EraseRequest, ErasureInfo, ErasureStage, Erasures},
     routes::prelude::*,
@@ -55,6 +55,9 @@ async fn erasure_status(
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 struct Params {
+    /// The number of erasures to leave out at the start.
+    #[param(maximum = 10_000)]
+    skip: Option<usize>,
     /// The maximum number of erasures. Defaults to 100.
     #[param(minimum = 1)]
     limit: Option<usize>,
@@ -62,15 +65,16 @@ struct Params {
 
 /// Lists the erasures that are not yet purged, oldest first.
 #[utoipa::path(get, path = "/api/v1/erasures", tag = "entities", params(Params),
-    responses((status = OK, description = "The oldest erasures", body = Erasures)))]
+    responses((status = OK, description = "A page of the erasures", body = Erasures)))]
 async fn pending_erasures(
     State(context): State<Shared>,
-    Query(Params { limit }): Query<Params>,
+    Query(Params { skip, limit }): Query<Params>,
 ) -> ApiResult<Erasures> {
-    let limit = context.page_size(limit)?;
-    let listed = context.node()?.pending_erasures(limit).await;
+    let window = Window::new(&context, skip, limit)?;
+    let listed = context.node()?.pending_erasures(window.needed()).await;
+    let (found, _) = window.select(listed.items);
     Ok(Json(Erasures {
-        erasures: listed.items.into_iter().map(info).collect(),
+        erasures: found.map(info).collect(),
         total: listed.total as u64,
         unreachable: problems(listed.gaps),
     }))

@@ -14,6 +14,7 @@ mod rollback;
 mod sources;
 mod tenants;
 mod top;
+mod window;
 mod workflows;
 
 use duractor::{
@@ -24,7 +25,6 @@ use duractor::{
     tenant::Tenant,
 };
 
-pub(super) use self::failing::failing_work_problem;
 use crate::{
     api::{
         AbandonedDelivery, Delivery, EntityName, EntitySummary, Quarantined, Reminder, ShardProblem,
@@ -49,16 +49,6 @@ pub(super) fn register(registry: &mut Registry) {
     tenants::register(registry);
     top::register(registry);
     workflows::register(registry);
-}
-
-/// Describes this node's quarantines as one problem, without their reasons.
-pub(super) fn quarantine_problem(node: &Node) -> Option<String> {
-    let listed = node.inspect().local_quarantined(1);
-    let first = &listed.items.first()?.entity;
-    Some(match listed.total {
-        1 => format!("the entity {first} is quarantined"),
-        total => format!("{total} entities are quarantined, including {first}"),
-    })
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -130,7 +120,7 @@ fn failed_change(entity: &EntityId, error: AskError, user: &User, if_unknown: St
     }
 }
 
-/// Returns an entity's location, revision, quarantine, deliveries and reminders.
+/// Returns an entity's location, revision, quarantine, deliveries, reminders and calls.
 #[utoipa::path(get, path = "/api/v1/entities/{kind}/{key}", tag = "entities",
     params(EntityPath, KeyParams),
     responses((status = OK, description = "The entity", body = EntitySummary)))]
@@ -172,6 +162,7 @@ async fn entity(
         reminders: reminders
             .map(|it| Reminder { name: it.name, due_ms: it.due.0, command: it.command })
             .collect(),
+        calls: work.calls.into_iter().map(|it| activities::pending_call(it, node, &user)).collect(),
         transaction: work.transaction,
         error,
         deleted: info.is_deleted,

@@ -5,7 +5,7 @@ use duractor::{
     projection::{DeadLetter, ProjectionError, ProjectionName, ProjectionStatus, WorkerStatus},
 };
 
-use super::{EntityPath, KeyParams, name, visible};
+use super::{EntityPath, KeyParams, name, visible, window::Window};
 use crate::{
     api::{
         DeadLetterInfo, DeadLetterRequest, DeadLetters, ProjectionInfo, ProjectionList,
@@ -39,6 +39,9 @@ struct NamePath {
 struct ListParams {
     /// The version. Defaults to all that are not retired.
     version: Option<u32>,
+    /// The number of entities to leave out at the start.
+    #[param(maximum = 10_000)]
+    skip: Option<usize>,
     /// The maximum number of entities. Defaults to 100.
     #[param(minimum = 1)]
     limit: Option<usize>,
@@ -129,18 +132,18 @@ async fn forget_projection(
 /// Lists the entities whose events a projection has parked.
 #[utoipa::path(get, path = "/api/v1/projections/{name}/dead-letters", tag = "projections",
     params(NamePath, ListParams),
-    responses((status = OK, description = "The first parked entities", body = DeadLetters)))]
+    responses((status = OK, description = "A page of the parked entities", body = DeadLetters)))]
 async fn dead_letters(
     State(context): State<Shared>,
     Extension(user): Extension<User>,
     Path(path): Path<NamePath>,
-    Query(ListParams { version, limit }): Query<ListParams>,
+    Query(ListParams { version, skip, limit }): Query<ListParams>,
 ) -> ApiResult<DeadLetters> {
-    let limit = context.page_size(limit)?;
+    let window = Window::new(&context, skip, limit)?;
     let projections = context.node()?.projections();
-    let found = projections.dead_letters(target(&path.name, version), limit + 1).await?;
-    let more = found.len() > limit;
-    let dead_letters = found.into_iter().take(limit).map(|it| letter(it, &user)).collect();
+    let found = projections.dead_letters(target(&path.name, version), window.needed()).await?;
+    let (found, more) = window.select(found);
+    let dead_letters = found.map(|it| letter(it, &user)).collect();
     Ok(Json(DeadLetters { dead_letters, more }))
 }
 

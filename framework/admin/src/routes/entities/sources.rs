@@ -2,7 +2,7 @@
 
 use duractor::broker::{BrokerError, PartitionStatus, Seek, SourceError, SourceStatus};
 
-use super::visible;
+use super::{visible, window::Window};
 use crate::{
     api::{
         DeadRecordInfo, DeadRecordRequest, DeadRecords, RecordPlace, SeekRequest, SeekTarget,
@@ -32,6 +32,9 @@ struct NamePath {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 struct ListParams {
+    /// The number of dead letters to leave out at the start.
+    #[param(maximum = 10_000)]
+    skip: Option<usize>,
     /// The maximum number of dead letters. Defaults to 100.
     #[param(minimum = 1)]
     limit: Option<usize>,
@@ -113,17 +116,17 @@ async fn seek_source(
 /// Lists the records that a source could not execute.
 #[utoipa::path(get, path = "/api/v1/sources/{name}/dead-letters", tag = "sources",
     params(NamePath, ListParams),
-    responses((status = OK, description = "The first dead letters", body = DeadRecords)))]
+    responses((status = OK, description = "A page of the dead letters", body = DeadRecords)))]
 async fn dead_records(
     State(context): State<Shared>,
     Extension(user): Extension<User>,
     Path(NamePath { name }): Path<NamePath>,
-    Query(ListParams { limit }): Query<ListParams>,
+    Query(ListParams { skip, limit }): Query<ListParams>,
 ) -> ApiResult<DeadRecords> {
-    let limit = context.page_size(limit)?;
-    let found = context.node()?.sources().dead_letters(&name, limit + 1).await?;
-    let more = found.len() > limit;
-    let dead_letters = found.into_iter().take(limit).map(|it| DeadRecordInfo {
+    let window = Window::new(&context, skip, limit)?;
+    let found = context.node()?.sources().dead_letters(&name, window.needed()).await?;
+    let (found, more) = window.select(found);
+    let dead_letters = found.map(|it| DeadRecordInfo {
         record: RecordPlace { partition: it.partition, offset: it.offset },
         error: visible(&it.reason, &user).0,
         since_ms: it.since.0,
