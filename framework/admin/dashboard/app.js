@@ -1,4 +1,4 @@
-// Sign-in, navigation and polling.
+// Sign-in, navigation and rendering.
 
 const PAGES = new Map(Object.entries({
   overview: overviewPage, top: topPage, machines: machinesPage, shards: shardsPage, entities: entitiesPage,
@@ -8,32 +8,38 @@ const PAGES = new Map(Object.entries({
 /** The pages of a user who is limited to a tenant. */
 const TENANT_PAGES = new Map(Object.entries({ entities: entitiesPage, workflows: workflowsPage, tenants: tenantsPage }));
 const HEALTH_TONES = { healthy: "good", degraded: "warn", unavailable: "bad" };
-const POLL_MS = 1000;
-
-const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
-
-const pages = () => (state.user?.tenant ? TENANT_PAGES : PAGES);
-
-function route() {
-  const [name, query] = location.hash.slice(1).split("?");
-  const page = pages().get(name) ?? [...pages().values()][0];
-  return { page, parameters: Object.fromEntries(new URLSearchParams(query)) };
-}
 
 const brand = () => h("div.brand", null,
   h("svg", { viewBox: "0 0 24 24" }, [[12, 6], [6, 17], [18, 17]].map(([cx, cy]) => h("circle", { cx, cy, r: 5 }))),
   "Duractor");
 
+function useToken(token) {
+  if (token !== sessionStorage.getItem("token")) sessionStorage.removeItem("feed");
+  sessionStorage.setItem("token", token);
+  signIn();
+}
+
+async function signIn() {
+  // The next render drops the previous user's data.
+  Object.assign(session, { user: null, error: null });
+  render();
+  try {
+    session.user = await get("/whoami");
+  } catch (error) {
+    session.error = error.status === 401 && !sessionStorage.getItem("token") ? "" : error.message;
+  }
+  render();
+}
+
 function signInForm() {
   const onsubmit = (event) => {
     event.preventDefault();
-    sessionStorage.setItem("token", event.target.elements.token.value.trim());
-    signIn();
+    useToken(event.target.elements.token.value.trim());
   };
   return h("form.card.sign-in", { onsubmit }, brand(),
     h("label", null, "Admin token", h("input", { name: "token", type: "password", required: true, autofocus: true })),
-    state.error && sessionStorage.getItem("token") && notice("bad", state.error),
-    h("button.primary", null, "Sign in"));
+    session.error && notice("bad", session.error),
+    h("button.primary", null, session.error === null ? "Signing in…" : "Sign in"));
 }
 
 function toggleTheme() {
@@ -43,95 +49,84 @@ function toggleTheme() {
 }
 
 function signOut() {
-  sessionStorage.removeItem("token");
+  for (const name of ["token", "feed"]) sessionStorage.removeItem(name);
   location.reload();
 }
 
+function clusterSummary({ value, current, error, isSlow }) {
+  const health = current ? pill(HEALTH_TONES[current.status.health], current.status.health)
+    : error ? pill("bad", error.status === 0 ? "no connection" : "health unknown") : isSlow && pill("warn", "no answer");
+  const status = value?.status;
+  return [
+    status && muted(status.cluster_id ? `${status.cluster} · via node ${status.node}` : "standalone"),
+    current?.status.site && siteRole(status.site), health,
+  ];
+}
+
 function shell() {
-  const { page, parameters } = route();
-  const { status, data, user } = state;
-  const links = [...pages()].map(([name, it]) => h("a", { href: `#${name}`, "aria-current": it === page && "page" },
+  const { user } = session;
+  const pages = user.tenant ? TENANT_PAGES : PAGES;
+  const page = pages.get(pageName()) ?? [...pages.values()][0];
+  const problems = user.tenant ? 0 : cluster().current?.status.problems.length;
+  const links = [...pages].map(([name, it]) => h("a", { href: `#${name}`, "aria-current": it === page && "page" },
     h("svg", { viewBox: "0 0 24 24" }, h("path", { d: it.icon })), it.title,
-    it === problemsPage && status?.problems.length > 0 && h("span.end", null, pill("warn", status.problems.length))));
-  const footer = h("footer", null, h("span", null, user.name, h("span.muted", null, ` · ${user.role}${user.tenant ? ` of ${user.tenant}` : ""}`)),
+    it === problemsPage && problems > 0 && h("span.end", null, pill("warn", problems))));
+  const footer = h("footer", null, h("span", null, user.name, muted(` · ${user.role}${user.tenant ? ` of ${user.tenant}` : ""}`)),
     h("div.row", null, h("button", { onclick: toggleTheme }, "Theme"), h("button", { onclick: signOut }, "Sign out")));
-  const health = state.error ? pill("bad", "no connection") : status && pill(HEALTH_TONES[status.health], status.health);
-  // After a failed poll, the last status would show nodes as up that may be down.
-  const isLoaded = ((status && !state.error) || user.tenant) && (!page.load || (data.page === page && data.value));
-  return h("div.shell", null, h("aside", null, h("nav", null, brand(), links, footer)),
+  return h("div.shell", null, h("aside", null, h("nav", null, brand(), h("div.links", null, links), footer)),
     h("main", null,
       h("header.row", null, h("h1", null, page.title), h("span.end"),
-        status && h("span.muted", null, status.cluster_id ? `${status.cluster} · via node ${status.node}` : "standalone"),
-        status?.site && siteRole(status.site), health, page.load && h("button", { onclick: () => load() }, "Refresh")),
-      h("div.stack", null,
-        [state.error, data.page === page && data.error].filter(Boolean).map((error) => notice("bad", error)),
-        isLoaded ? page.render(data.value, parameters) : !state.error && !data.error && empty("Loading…"))));
+        !user.tenant && clusterSummary(cluster()), h("button", { onclick: refresh }, "Refresh")),
+      h("div.notices", null, unattendedNotices()),
+      h("div.stack", null, page.render(urlParameters()))));
 }
 
 function render() {
-  patch(document.getElementById("app"), h("div", { id: "app" }, state.user ? shell() : signInForm()));
+  patch(document.getElementById("app"), h("div", { id: "app" }, session.user ? shell() : signInForm()));
+  dropUnusedData();
 }
 
-/** Loads the current page's data. `previous` is passed when the page is merely polled. */
-async function load(previous = {}) {
-  const [{ page, parameters }, { hash }] = [route(), location];
-  if (page.load && state.user) {
-    const loaded = await page.load(parameters, previous)
-      .then((value) => ({ value }), (error) => ({ error: error.message }));
-    if (location.hash === hash) state.data = { page, hash, at: Date.now(), ...loaded };
-  }
+function refresh() {
+  for (const data of allData.values()) data.update({ isRefresh: true });
   render();
 }
 
-async function poll() {
-  try {
-    const [status, stats] = await Promise.all([get("/cluster/status"), get("/cluster/stats")]);
-    Object.assign(state, { status, error: null });
-    addStats(stats.nodes);
-  } catch (error) {
-    state.error = error.message;
-  }
-  const { page, at, value } = state.data;
-  if (page === route().page && Date.now() - at > page.everyMs) load(value);
-  render();
+/** Gives all fields the URL's values. A render alone keeps what the user has typed. */
+function resetForms() {
+  for (const form of document.querySelectorAll("#app form")) form.reset();
 }
 
-async function signIn() {
-  try {
-    Object.assign(state, { user: await get("/whoami"), error: null });
-  } catch (error) {
-    state.error = error.message;
-  }
-  load();
-}
-
-/** Takes a token from the address, which then leaves the address bar and the history. */
 function navigate() {
+  // A token in the address leaves the address bar and the history.
   const token = /^#token=(.+)/.exec(location.hash)?.[1];
   if (token) {
-    sessionStorage.setItem("token", token);
     history.replaceState(null, "", location.pathname);
+    return useToken(token);
   }
-  if (token || !state.user) return signIn();
+  if (!session.user) return signIn();
   render();
-  return load();
+  resetForms();
 }
 
-/** Runs `work` again and again while a user who may read the cluster's state can see the page. */
-async function repeat(work) {
+/** Follows the cluster's events while a user who may read them can see the page. */
+async function keepFollowing() {
   for (;;) {
-    const isActive = state.user && !state.user.tenant && !document.hidden;
-    if (isActive) await work();
-    await sleep(isActive ? POLL_MS : 100);
+    const isActive = session.user && !session.user.tenant && !document.hidden;
+    // The feed shows that it is not connected.
+    if (isActive) await followEvents().catch(() => {});
+    await new Promise((resolve) => setTimeout(resolve, isActive ? POLL_MS : 100));
   }
 }
 
 if (localStorage.theme) document.documentElement.dataset.theme = localStorage.theme;
 addEventListener("hashchange", navigate);
-addEventListener("changed", () => load());
+addEventListener("redraw", render);
+addEventListener("refresh", refresh);
+// A link to the current URL causes no `hashchange`.
+addEventListener("click", ({ target }) => {
+  if (target.closest("a")?.href !== location.href) return;
+  refresh();
+  resetForms();
+}, { capture: true });
 navigate();
-repeat(poll);
-// The status poll reports connection errors.
-repeat(() => followEvents((event) => {
-  state.events = [event, ...state.events].slice(0, 100);
-}).catch(() => {}));
+keepFollowing();

@@ -3,12 +3,12 @@
 const SVG_TAGS = new Set(["svg", "path", "line", "text", "circle"]);
 const HANDLERS = ["onclick", "onsubmit", "onchange"];
 
-/** Makes control characters and bidirectional overrides visible. */
-const visible = (text) =>
-  text.replace(/[\p{Cc}\p{Bidi_Control}\u2028\u2029]/gu, (character) =>
-    `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}`);
+const escaped = (text) => text.replace(/[^]/g, (unit) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, "0")}`);
 
-/** Creates an element from `tag.class.class`. Null and false attributes and children are left out. */
+/** Makes control characters and bidirectional overrides visible. */
+const visible = (text) => text.replace(/[\p{Cc}\p{Bidi_Control}\u2028\u2029]/gu, escaped);
+
+/** Creates an element from `tag.class.class`. Null and false attributes and children are not shown. */
 function h(selector, attributes, ...children) {
   const [tag, ...classes] = selector.split(".");
   const element = SVG_TAGS.has(tag)
@@ -16,13 +16,12 @@ function h(selector, attributes, ...children) {
     : document.createElement(tag);
   for (const [name, value] of Object.entries(attributes ?? {})) {
     if (HANDLERS.includes(name)) element[name] = value;
-    else if (value != null && value !== false) element.setAttribute(name, visible(String(value)));
+    else if (value != null && value !== false) element.setAttribute(name, name === "value" ? value : visible(String(value)));
   }
   if (classes.some(Boolean)) element.classList.add(...classes.filter(Boolean));
   for (const child of children.flat(Infinity)) {
-    if (child != null && child !== false && child !== "") {
-      element.append(child instanceof Node ? child : visible(String(child)));
-    }
+    // An absent child keeps its place, so that `patch` does not replace the fields after it.
+    element.append(child instanceof Node ? child : child == null || child === false ? "" : visible(String(child)));
   }
   return element;
 }
@@ -49,7 +48,7 @@ const numbers = new Intl.NumberFormat("en", { maximumFractionDigits: 1 });
 const compact = new Intl.NumberFormat("en", { notation: "compact", maximumFractionDigits: 1 });
 const count = (n) => (n == null ? "–" : (n < 10_000 ? numbers : compact).format(n));
 const plural = (n, noun) => `${count(n)} ${noun}${n === 1 ? "" : "s"}`;
-const sum = (items, value) => items.reduce((total, item) => total + value(item), 0);
+const sum = (items, value) => items.reduce((all, item) => all + value(item), 0);
 
 function duration(ms) {
   if (ms == null) return "–";
@@ -74,12 +73,21 @@ function time(ms) {
   return h("time", { title: date.toISOString() }, isToday ? text.slice(11) : text);
 }
 
-/** Converts the value of a `datetime-local` input to milliseconds. */
-const millis = (text) => (text ? new Date(text).getTime() : null);
+/** Shows a key or another name, so that those which differ only in blank characters look different. */
+const identifier = (text) => h("code.name", null,
+  text.replace(/(?! )[\p{Z}\p{Default_Ignorable_Code_Point}]/gu, escaped).split(/( )/)
+    .map((part) => (part === " " ? h("span.space", null, part) : part)));
 
 const pill = (tone, text) => h(`span.pill.${tone}`, null, text);
 const notice = (tone, text) => h(`p.notice.${tone}`, null, text);
 const empty = (text) => h("p.empty", null, text);
+const muted = (...text) => h("span.muted", null, text);
+const unknown = () => h("span.unknown", null, "unknown");
+const tile = (value, label, tone = "") => h("div.card.tile", null, h("span", null, label), h(`b.${tone}`, null, value));
+
+/** Shows a total, or a lower bound if some of its parts could not be read. */
+const total = (value, isComplete, format = count) =>
+  (isComplete ? format(value) : value > 0 ? `at least ${format(value)}` : unknown());
 
 function card(title, extra, ...content) {
   const header = h("header.row", null, h("h2", null, title), h("div.row.end", null, extra));

@@ -8,7 +8,7 @@ const MEASURES = [
 ];
 
 function fullIn({ full_in_ms: ms, shrinking_bytes_per_h: rate }) {
-  if (ms == null) return h("span.muted", null, rate == null ? "known after 10 minutes" : "not growing");
+  if (ms == null) return muted(rate == null ? "known after 10 minutes" : "not growing");
   const hours = Number(ms) / 3_600_000;
   const text = `${hours < 48 ? plural(hours, "hour") : plural(Math.round(hours / 24), "day")}, at ${bytes(rate)} per hour`;
   return hours < 24 ? pill("bad", text) : text;
@@ -17,13 +17,11 @@ function fullIn({ full_in_ms: ms, shrinking_bytes_per_h: rate }) {
 const machinesPage = {
   title: "Machines",
   icon: "M4 5h16v6H4zM4 13h16v6H4zM8 8v.1M8 16v.1",
-  everyMs: 3000,
-  load: () => get("/cluster/machines"),
-  render({ nodes, unreachable }) {
+  render: () => view(read("/cluster/machines", {}, 3000), ({ nodes }) => {
     const notices = [];
-    const load = nodes.map(({ node, readings }) => [h("b", null, node), ...MEASURES.map(([measure, label, format]) => {
+    const loads = nodes.map(({ node, readings }) => [h("b", null, node), ...MEASURES.map(([measure, label, format]) => {
       const reading = readings.find((it) => it.measure === measure);
-      if (!reading) return "–";
+      if (!reading) return unknown();
       const normal = [[reading.above_peers, "on the other nodes"], [reading.above_usual, "in its last hour"]]
         .filter(([value]) => value != null).map(([value, where]) => `${format(value)} ${where}`);
       if (!normal.length) return format(reading.value);
@@ -35,9 +33,9 @@ const machinesPage = {
       it.space.slice(0, 4).map((entry) => `${entry.name} ${bytes(entry.bytes)}`).join(", "), bytes(it.other_bytes),
     ]);
     return [
-      missing(unreachable), notices,
-      card("Load", null, table(["Node", ...MEASURES.map(([, label]) => label)], load, "No node responded.")),
+      notices,
+      card("Load", null, table(["Node", ...MEASURES.map(([, label]) => label)], loads, "No node responded.")),
       card("Disk space", null, table(["Node", "Free", "Full in", "Data directory", "Other files"], space, "No node responded.")),
     ];
-  },
+  }),
 };

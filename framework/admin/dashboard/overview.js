@@ -1,9 +1,10 @@
 // The overview: key figures, live charts, nodes and events.
 
+const CHART_GAP_MS = 10_000;
+
 /** Draws the recent points. Each series is `[label, field, tone]`. */
-function chart(title, format, series) {
+function chart(points, title, format, series) {
   const [width, height, left, top, bottom] = [380, 170, 52, 8, 20];
-  const { points } = state;
   const peak = Math.max(0, ...points.flatMap((point) => series.map(([, field]) => point[field] ?? 0)));
   const unit = 10 ** Math.floor(Math.log10(peak || 1));
   const max = [1, 2, 4, 6, 8, 10].map((step) => step * unit).find((it) => it >= peak);
@@ -17,11 +18,17 @@ function chart(title, format, series) {
     h("text", { x: left - 8, y: y(value) + 4, "text-anchor": "end" }, format(value)),
   ]);
   const lines = series.map(([, field, tone]) => {
-    const known = points.filter((point) => point[field] != null);
-    if (known.length < 2) return null;
-    const d = `M${known.map((point) => `${x(point.at)},${y(point[field]).toFixed(1)}`).join("L")}`;
-    const area = `${d}V${y(0)}H${x(known[0].at)}Z`;
-    return [h(`path.area.${tone}`, { d: area }), h(`path.line.${tone}`, { d })];
+    // A line ends where nothing is known, such as while the node did not answer.
+    const runs = [[]];
+    points.forEach((point, at) => {
+      if (point[field] == null || point.at - points[at - 1]?.at > CHART_GAP_MS) runs.push([]);
+      if (point[field] != null) runs.at(-1).push(point);
+    });
+    const paths = runs.filter((run) => run.length > 1).map((run) =>
+      [`M${run.map((point) => `${x(point.at)},${y(point[field]).toFixed(1)}`).join("L")}`, `V${y(0)}H${x(run[0].at)}Z`]);
+    return paths.length > 0 && [
+      h(`path.area.${tone}`, { d: paths.flat().join("") }), h(`path.line.${tone}`, { d: paths.map(([line]) => line).join("") }),
+    ];
   });
   const keys = series.map(([label, field, tone]) =>
     h(`span.key.${tone}`, null, `${label} ${format(points.at(-1)?.[field])}`));
@@ -31,22 +38,16 @@ function chart(title, format, series) {
       h("text", { x: width - 6, y: height - 3, "text-anchor": "end" }, "now")));
 }
 
-function eventFeed() {
-  const items = state.events.map((event) =>
-    h("li", null, time(event.at_ms), h("span", null, event.message)));
-  return card("Events", null, items.length
-    ? h("ul.feed", null, items)
-    : empty("Leader changes, failures and quarantines appear here as they happen."));
-}
-
 /** Describes a restore or a forced cluster, and offers to resume the work that is paused. */
 function lineageCard({ number, began_ms: began, restore_point_ms: point, work_paused: isRestorePaused,
   imported_work_paused: isImportPaused, site_role: role }) {
   const isPaused = isRestorePaused || isImportPaused;
   if (!number && !isPaused) return null;
-  const resume = action("Resume work", "Resume deliveries, reminders and schedules",
-    "Those that the source of the restore or import has run since then run again. They cannot be paused again.",
-    async (reason) => (await post("/cluster/work/resume", { reason })).message);
+  const resume = action({
+    label: "Resume work", title: "Resume the cluster's deliveries, reminders and schedules",
+    explanation: "Those that the source of the restore or import has run since then run again. They cannot be paused again.",
+    run: (reason) => post("/cluster/work/resume", { reason }),
+  });
   const work = role !== "primary" ? pill("warn", "only at the primary")
     : isPaused ? pill("warn", isRestorePaused ? "paused" : "paused in imported entities") : pill("good", "running");
   const origin = !number ? "Original" : point == null ? "Forced, or a change of site" : ["Restored to ", time(point)];
@@ -54,8 +55,6 @@ function lineageCard({ number, began_ms: began, restore_point_ms: point, work_pa
     table(["Number", "Began", "Origin", "Deliveries, reminders and schedules"],
       [[number, number ? time(began) : "", origin, work]]));
 }
-
-const siteRole = ({ name, role }) => pill({ primary: "good", fenced: "bad" }[role] ?? "warn", `${name}: ${role}`);
 
 /** Says that a site is not the primary, and which splits and erasures are in progress. */
 function progressNotices({ site, splitting, pending_erasures: erasures }) {
@@ -72,38 +71,39 @@ function progressNotices({ site, splitting, pending_erasures: erasures }) {
 const overviewPage = {
   title: "Overview",
   icon: "M3 12h4l3-8 4 16 3-8h4",
-  render() {
-    const { nodes, shards, failures_survived: spare, cluster_id: clusterId } = state.status;
-    const [last, stats] = [state.points.at(-1), [...state.stats.values()]];
-    const tile = (value, label, tone = "") =>
-      h("div.card.tile", null, h("span", null, label), h(`b.${tone}`, null, value));
+  render: () => view(cluster(), ({ status, stats, points }) => {
+    const { nodes, shards, failures_survived: spare, cluster_id: clusterId } = status;
+    const last = points.at(-1);
+    // A node that this one cannot reach may still be serving.
+    const silent = nodes.map(({ node }) => node).filter((node) => !stats.has(node));
     const share = (items, label, isGood) => {
       const good = items.filter(isGood).length;
       return tile(`${good} / ${items.length}`, label, good < items.length ? "bad" : "");
     };
     const rows = nodes.map((node) => [
-      [h("b", null, node.node), " ", h("span.muted", null, node.address)], nodeState(node),
-      node.leads, count(last?.byNode.get(node.node)),
-      bytes(state.stats.get(node.node)?.disk_used_bytes),
+      [h("b", null, node.node), " ", muted(node.address)], nodeState(node),
+      node.leads, last?.byNode.has(node.node) ? count(last.byNode.get(node.node)) : unknown(),
+      stats.has(node.node) ? h("span.nowrap", null, bytes(stats.get(node.node).disk_used_bytes)) : unknown(),
       [node.version, h("div.muted", { title: node.commit ?? "" }, node.duractor ? `Duractor ${node.duractor}` : "–")],
     ]);
     return [
-      progressNotices(state.status),
-      lineageCard(state.status.lineage),
+      progressNotices(status),
+      lineageCard(status.lineage),
+      silent.length > 0 && notice("warn", `The figures and charts leave out the nodes that do not answer: ${silent.join(", ")}.`),
       h("div.tiles", null,
         share(nodes, "Nodes up", (node) => node.up),
         share(shards, "Shards with a leader", (shard) => shard.leader != null),
         tile(spare, "Node failures survived", spare === 0 && clusterId ? "warn" : ""),
-        tile(count(last && Math.round(last.commands)), "Commands per second"),
-        tile(count(sum(stats, (it) => it.entities_active)), "Entities in memory")),
+        tile(total(Math.round(last?.commands), last?.byNode.size === nodes.length), "Commands per second"),
+        tile(total(sum([...stats.values()], (it) => it.entities_active), !silent.length), "Entities in memory")),
       h("div.charts", null,
-        chart("Throughput", count, [["commands/s", "commands", "accent"]]),
-        chart("Latency", duration, [["p50", "p50", "accent"], ["p99", "p99", "second"]]),
-        chart("Errors", count, [["failed/s", "errors", "bad"]])),
+        chart(points, "Throughput", count, [["commands/s", "commands", "accent"]]),
+        chart(points, "Latency", duration, [["p50", "p50", "accent"], ["p99", "p99", "second"]]),
+        chart(points, "Errors", count, [["failed/s", "errors", "bad"]])),
       h("div.split", null,
         card("Nodes", h("a", { href: "#shards" }, "Shard map"),
           table(["Node", "State", "Leads", "Commands/s", "Disk", "Version"], rows)),
         eventFeed()),
     ];
-  },
+  }),
 };

@@ -2,17 +2,15 @@
 
 const SUBJECTS = [
   ["entity", "Entities", "Entity", entityLink],
-  ["command", "Commands", "Command", ({ kind, name }) => [h("span.muted", null, `${kind} `), name]],
+  ["command", "Commands", "Command", ({ kind, name }) => [muted(`${kind} `), name]],
   ["kind", "Kinds", "Kind", String],
-  ["tenant", "Tenants", "Tenant", String],
+  ["tenant", "Tenants", "Tenant", identifier],
 ];
 
 const topPage = {
   title: "Top",
   icon: "M4 6h16M4 12h11M4 18h6",
-  everyMs: 2000,
-  load: () => get("/cluster/top"),
-  render(top) {
+  render: () => view(read("/cluster/top", {}, 2000), (top) => {
     const cards = SUBJECTS.map(([type, title, heading, show]) => {
       const rows = top.rows.filter((row) => type in row.subject).map((row) => [
         show(row.subject[type]), count(row.per_s), duration(row.mean_us / 1000), duration(row.max_us / 1000),
@@ -22,6 +20,6 @@ const topPage = {
         table([heading, "Commands/s", "Mean", "Slowest", "Failures"], rows, ifComplete(top, "No recent commands.")));
     });
     const method = "The five busiest, slowest and most failing of each, estimated from the last 10 to 20 seconds.";
-    return [missing(top.unreachable), h("p.muted", null, method), cards];
-  },
+    return [h("p.muted", null, method), cards];
+  }),
 };
