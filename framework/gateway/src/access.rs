@@ -3,7 +3,10 @@
 use std::{any::TypeId, sync::Arc};
 
 use axum::{body::Bytes, http::request::Parts};
-use duractor::{Command, codec::JsonForm, tenant::Tenant};
+use duractor::{Command, codec::JsonForm, entities::Metadata, tenant::Tenant};
+use futures_util::future::BoxFuture;
+
+pub(crate) type Hook = dyn Fn(Access) -> BoxFuture<'static, Result<Metadata, Denied>> + Send + Sync;
 
 /// What a request does to an entity or a workflow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,15 +67,23 @@ pub struct Access {
     pub operation: Operation,
     pub(crate) input: Option<Input>,
     pub(crate) body: Bytes,
+    /// The type and the encoding of the command that was built from the body.
+    pub(crate) built: Option<(TypeId, Bytes)>,
 }
 
 impl Access {
     /// Returns the request's command, if it is a valid `C`. This is the value that the entity
     /// receives if the request is allowed. For a workflow, `C` is a
-    /// [`Start`](duractor::workflow::Start) or a [`Signal`](duractor::workflow::Signal). For
-    /// [`Gateway::command_from`](crate::Gateway::command_from), it is the type of the body.
+    /// [`Start`](duractor::workflow::Start), a [`Signal`](duractor::workflow::Signal) or an
+    /// [`Update`](duractor::workflow::Update).
+    ///
+    /// With [`Gateway::command_from`](crate::Gateway::command_from), the hook runs twice. This
+    /// returns the body both times, and the second time also the command that was built from it.
     #[must_use]
     pub fn command<C: Command>(&self) -> Option<C> {
+        if let Some((_, payload)) = self.built.as_ref().filter(|it| it.0 == TypeId::of::<C>()) {
+            return C::decode(C::VERSION, payload).ok();
+        }
         let input = self.input.as_ref().filter(|input| input.ty == TypeId::of::<C>())?;
         input.form.parse_command(&self.body, input.depth).ok()
     }

@@ -1,4 +1,4 @@
-//! An exposed operation, and an authorized request for it.
+//! An exposed operation, and a request for it.
 
 use std::{any::TypeId, sync::Arc, time::Duration};
 
@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
 use crate::{
-    access::Operation,
+    access::{Access, Hook, Input, Operation},
     backend::{Backend, Entity},
     idempotency::{Identify, identity, infer_caller},
     integers,
@@ -46,6 +46,7 @@ pub(crate) struct Endpoint {
 /// What all requests share.
 pub(crate) struct Context {
     pub(crate) backend: Backend,
+    pub(crate) hook: Box<Hook>,
     pub(crate) limits: Limits,
     pub(crate) watches: StreamSlots,
     pub(crate) shutdown: Shared<BoxFuture<'static, ()>>,
@@ -69,7 +70,7 @@ impl Context {
     }
 }
 
-/// An authorized request.
+/// A request. An endpoint gets it only once it is authorized.
 pub(crate) struct Call {
     pub(crate) context: Arc<Context>,
     pub(crate) caller: Parts,
@@ -81,6 +82,25 @@ pub(crate) struct Call {
 }
 
 impl Call {
+    /// Describes the request for the hook. `input` is the type of the body.
+    pub(crate) fn access(
+        &self,
+        kind: &'static str,
+        operation: Operation,
+        input: Option<(TypeId, Arc<JsonForm>)>,
+    ) -> Access {
+        Access {
+            caller: self.caller.clone(),
+            tenant: self.tenant.clone(),
+            kind,
+            key: self.key.clone(),
+            operation,
+            input: input.map(|(ty, form)| Input { ty, form, depth: self.context.limits.depth }),
+            body: self.body.clone(),
+            built: None,
+        }
+    }
+
     pub(crate) fn entity<E: EventSourced>(&self) -> Result<Entity<E>, Problem> {
         let entity = self.context.backend.entity(self.tenant.clone(), &self.key);
         entity.map_err(|error| Problem::of_command(error, false))

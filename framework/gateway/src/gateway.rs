@@ -18,7 +18,7 @@ use futures_util::{FutureExt, future::BoxFuture};
 use serde_json::{Value, json};
 
 use crate::{
-    access::{Access, Denied, Operation},
+    access::{Access, Denied, Hook, Operation},
     backend::Backend,
     endpoint::{Call, Context, Endpoint},
     idempotency::Identify,
@@ -26,7 +26,7 @@ use crate::{
     limits::Limits,
     openapi,
     problem::Problem,
-    server::{Hook, Server, Tenants},
+    server::{Server, Tenants},
     slots::StreamSlots,
     stream, workflow,
 };
@@ -112,18 +112,30 @@ impl Gateway {
     }
 
     /// Exposes a command as `POST /{kind}/{key}/{name}`. The response is its reply.
-    pub fn command<E: Handle<C>, C: Command>(self) -> Self {
-        self.command_from::<E, C, C>(|command, _| Ok(command))
+    pub fn command<E: Handle<C>, C: Command>(mut self) -> Self {
+        let endpoint = command::<E, C, C>(&mut self.schemas, unchanged);
+        self.expose::<E>(Operation::Command(C::NAME), endpoint)
     }
 
     /// Exposes the command `C` like [`command`](Self::command), but with the body `B`. `build` makes
     /// the command from that body and the hook's metadata, so it can add what callers must not
     /// choose, such as their own name. Any command type serves as `B`; its name and reply are unused.
+    ///
+    /// The hook runs a second time after `build`, so that it can check and deny the
+    /// [command](Access::command) itself. The metadata of its first run is stored.
     pub fn command_from<E: Handle<C>, C: Command, B: Command>(
         mut self,
         build: impl Fn(B, &Metadata) -> Result<C, Denied> + Send + Sync + 'static,
     ) -> Self {
-        let endpoint = command::<E, C, B>(&mut self.schemas, build);
+        let prepare = move |call: &Call, form: &Arc<JsonForm>| {
+            let command = build(call.parse(form)?, &call.metadata)?;
+            let payload = command.encode();
+            let payload = payload.map_err(|it| Problem::of_command(AskError::Codec(it), false))?;
+            let body = Some((TypeId::of::<B>(), form.clone()));
+            let access = call.access(E::KIND, Operation::Command(C::NAME), body);
+            Ok((command, Some(Access { built: Some((TypeId::of::<C>(), payload)), ..access })))
+        };
+        let endpoint = command::<E, C, B>(&mut self.schemas, prepare);
         self.expose::<E>(Operation::Command(C::NAME), endpoint)
     }
 
@@ -180,7 +192,7 @@ impl Gateway {
     /// A request waits for at most [`Limits::timeout`]. To wait longer, repeat it with the same
     /// `Idempotency-Key`.
     pub fn update<W: Workflow, S: Command>(mut self) -> Self {
-        let endpoint = command::<Run<W>, Update<S>, _>(&mut self.schemas, |update, _| Ok(update));
+        let endpoint = command::<Run<W>, _, Update<S>>(&mut self.schemas, unchanged::<Update<S>>);
         let operation = Operation::Command(S::NAME);
         self.expose::<Run<W>>(operation, endpoint.map(|it| Endpoint { operation, ..it }))
     }
@@ -276,6 +288,7 @@ impl Gateway {
         let shutdown = self.shutdown.shared();
         let context = Arc::new(Context {
             backend,
+            hook,
             limits,
             watches,
             shutdown,
@@ -283,7 +296,7 @@ impl Gateway {
             has_safe_integers,
             has_tokens,
         });
-        Ok(Server { context, hook, tenants, endpoints, document }.into_router())
+        Ok(Server { context, tenants, endpoints, document }.into_router())
     }
 
     fn expose<E: EventSourced>(
@@ -308,9 +321,16 @@ impl Gateway {
     }
 }
 
+/// A request's command, and what the hook must still allow if the command is not the body itself.
+type Prepared<C> = Result<(C, Option<Access>), Problem>;
+
+fn unchanged<C: Command>(call: &Call, form: &Arc<JsonForm>) -> Prepared<C> {
+    Ok((call.parse(form)?, None))
+}
+
 fn command<E: Handle<C>, C: Command, B: Command>(
     schemas: &mut JsonSchemas,
-    build: impl Fn(B, &Metadata) -> Result<C, Denied> + Send + Sync + 'static,
+    prepare: impl Fn(&Call, &Arc<JsonForm>) -> Prepared<C> + Send + Sync + 'static,
 ) -> Result<Endpoint, &'static str> {
     if !E::Commands::contains(TypeId::of::<C>()) {
         return Err("it is not in the entity's `Commands`");
@@ -324,10 +344,13 @@ fn command<E: Handle<C>, C: Command, B: Command>(
         output: schemas.describe(&reply),
         can_wait: false,
         run: Box::new(move |call: Call| {
-            let command = call.parse(&form).and_then(|body| Ok(build(body, &call.metadata)?));
-            let output = reply.clone();
+            let (prepared, output) = (prepare(&call, &form), reply.clone());
             async move {
-                let (reply, token) = call.ask::<E, C>(command?, call.context.has_tokens).await?;
+                let (command, access) = prepared?;
+                if let Some(access) = access {
+                    (call.context.hook)(access).await?;
+                }
+                let (reply, token) = call.ask::<E, C>(command, call.context.has_tokens).await?;
                 let response = call.reply(&output, &reply).map_err(Problem::maybe_executed)?;
                 let header = token.map(|token| ("consistency-token", token.to_string()));
                 Ok((AppendHeaders(header), response).into_response())

@@ -11,20 +11,18 @@ use axum::{
     routing::{any, get},
 };
 use duractor::{RequestId, entities::Metadata, tenant::Tenant};
-use futures_util::{StreamExt, future::BoxFuture};
+use futures_util::StreamExt;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use crate::{
-    access::{Access, Denied, Input, Operation},
+    access::{Denied, Operation},
     endpoint::{Call, Context, Endpoint, single_header, wait_ms},
     idempotency::unquote,
     problem::{Code, Problem},
     stream,
 };
-
-pub(crate) type Hook = dyn Fn(Access) -> BoxFuture<'static, Result<Metadata, Denied>> + Send + Sync;
 
 /// The application's function that finds a request's tenant.
 pub(crate) type FindTenant = dyn Fn(&Parts) -> Result<Tenant, Denied> + Send + Sync;
@@ -39,7 +37,6 @@ pub(crate) enum Tenants {
 /// The state of the router.
 pub(crate) struct Server {
     pub(crate) context: Arc<Context>,
-    pub(crate) hook: Box<Hook>,
     pub(crate) tenants: Tenants,
     /// The endpoints of each kind.
     pub(crate) endpoints: BTreeMap<&'static str, Vec<Endpoint>>,
@@ -83,23 +80,14 @@ impl Server {
             let body = timeout(limits.timeout, read(body, limits.body_bytes, is_json)).await;
             (request_id, body.map_err(late)??)
         };
-        let input =
-            endpoint.input.clone().map(|(ty, form)| Input { ty, form, depth: limits.depth });
-        let access = |operation, input| Access {
-            caller: caller.clone(),
-            tenant: tenant.clone(),
-            kind: endpoint.kind,
-            key: key.clone(),
-            operation,
-            input,
-            body: body.clone(),
-        };
-        let metadata = (self.hook)(access(operation, input)).await?;
-        if endpoint.can_wait && operation != Operation::Status && wait_ms(&caller)?.is_some() {
-            (self.hook)(access(Operation::Status, None)).await?;
+        let (context, metadata) = (self.context.clone(), Metadata::new());
+        let mut call = Call { context, caller, tenant, key, request_id, metadata, body };
+        let hook = &self.context.hook;
+        call.metadata = hook(call.access(endpoint.kind, operation, endpoint.input.clone())).await?;
+        if endpoint.can_wait && operation != Operation::Status && wait_ms(&call.caller)?.is_some() {
+            hook(call.access(endpoint.kind, Operation::Status, None)).await?;
         }
-        let context = self.context.clone();
-        (endpoint.run)(Call { context, caller, tenant, key, request_id, metadata, body }).await
+        (endpoint.run)(call).await
     }
 
     fn tenant(&self, request: &Parts) -> Result<Tenant, Problem> {

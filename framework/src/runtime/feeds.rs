@@ -237,11 +237,21 @@ impl Subscription {
         until(&self.0.changed, || (self.version() != version).then_some(())).await;
     }
 
+    /// Returns whether the entity has been erased while its feed existed.
+    pub(crate) fn is_erased(&self) -> bool {
+        self.0.is_erased.load(SeqCst)
+    }
+
+    /// Waits until the entity [is erased](Self::is_erased).
+    pub(crate) async fn erased(&self) {
+        until(&self.0.changed, || self.is_erased().then_some(())).await;
+    }
+
     /// Returns the events that directly follow `after`, if the feed has them from this epoch.
     pub(crate) fn after(&self, after: Seq, epoch: Term) -> Option<Vec<EventRecord>> {
         let inner = self.0.inner.lock();
         let next = inner.recent.binary_search_by_key(&after.next(), |record| record.seq).ok()?;
-        let is_valid = inner.recent[next].epoch == epoch && !self.0.is_erased.load(SeqCst);
+        let is_valid = inner.recent[next].epoch == epoch && !self.is_erased();
         is_valid.then(|| inner.recent.range(next..).cloned().collect())
     }
 }

@@ -8,7 +8,7 @@ use std::{
     collections::{BTreeMap, VecDeque},
     fmt, mem,
     sync::{
-        Arc, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
     time::Duration,
@@ -20,7 +20,11 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::{sync::Notify, time::sleep};
 
-use crate::{entity::emitted::Emitted, runtime::node_context::NodeContext, support::task::until};
+use crate::{
+    entity::emitted::Emitted,
+    runtime::{feeds::Subscription, node_context::NodeContext},
+    support::task::until,
+};
 
 /// The most bytes that a channel keeps, and the share of each entry besides its value.
 const MAX_BYTES: usize = 1 << 20;
@@ -75,6 +79,8 @@ pub(crate) struct Channel {
     epoch: Term,
     entries: Mutex<Entries>,
     changed: Notify,
+    /// The entity's feed, which reports an erasure. The first subscriber sets it.
+    pub(crate) feed: OnceLock<Subscription>,
 }
 
 #[derive(Default)]
@@ -125,8 +131,9 @@ impl Outputs {
     pub(crate) fn open(shared: &NodeContext, entity: &EntityId, epoch: Term) -> Arc<Channel> {
         let outputs = shared.state::<Arc<Self>>();
         let create = || {
-            let (id, (entries, changed)) = (shared.env.entropy.next_u64() | 1, Default::default());
-            let channel = Arc::new(Channel { id, epoch, entries, changed });
+            let (entries, changed, feed) = Default::default();
+            let id = shared.env.entropy.next_u64() | 1;
+            let channel = Arc::new(Channel { id, epoch, entries, changed, feed });
             shared.runtime.spawn(outputs.clone().sweep(entity.clone(), Arc::downgrade(&channel)));
             channel
         };

@@ -88,15 +88,28 @@ async fn read_live(
     until: Option<Instant>,
 ) -> Result<Body, AskError> {
     let channel = Outputs::open(shared, entity, epoch);
+    let feed = channel.feed.get_or_init(|| shared.feeds.subscribe(entity));
     match until {
-        Some(until) if channel.knows(cursor) => {
-            drop(timeout_at(until, channel.passed(cursor)).await)
-        }
+        Some(until) if channel.knows(cursor) => tokio::select! {
+            biased;
+            () = feed.erased() => {}
+            _ = timeout_at(until, channel.passed(cursor)) => {}
+        },
         // A deposed owner may still run an attempt that the subscriber has seen replaced.
         Some(_) => shared.confirm(shared.map.of(entity)).await?,
         None => {}
     }
+    if feed.is_erased() || !channel.knows(cursor) {
+        head_unless_erased(shared, entity).await?;
+    }
     Ok(Body::Live(channel.read(cursor)))
+}
+
+async fn head_unless_erased(shared: &NodeContext, entity: &EntityId) -> Result<Head, AskError> {
+    match shared.journal.head(entity).await.map_err(AskError::journal)? {
+        head if head == Head::ERASED => Err(AskError::Erased { entity: entity.clone() }),
+        head => Ok(head),
+    }
 }
 
 /// Reads what follows the watcher's position. If there is nothing, waits until `until`.
@@ -165,10 +178,7 @@ async fn catch_up(
     from: Start,
     hidden_to: Seq,
 ) -> Result<Body, AskError> {
-    let head = shared.journal.head(entity).await.map_err(AskError::journal)?;
-    if head == Head::ERASED {
-        return Err(AskError::Erased { entity: entity.clone() });
-    }
+    let head = head_unless_erased(shared, entity).await?;
     let after = match from {
         Start::Oldest => head.deleted_to.max(hidden_to),
         Start::Now => head.last_seq,
