@@ -7,7 +7,7 @@ use duractor_journal::Timestamp;
 use super::{
     client::{Bounds, BrokerError, in_time},
     metrics::LocalSources,
-    position::{Mismatch, verify},
+    position::{Mismatch, place, verify},
     progress::{Attached, Checkpoint, Cursor, List, Order, Partition},
 };
 use crate::{entity::error::AskError, runtime::node_context::NodeContext};
@@ -231,7 +231,7 @@ impl Sources {
         let mut moved = Vec::new();
         for (partition, (old, _)) in node.order(None, partition).await?.partitions {
             let (source, cursor) = (&node.source, old.checkpoint.cursor);
-            let (Bounds { first, end, topic_id }, mismatch) = if partition < count {
+            let (bounds @ Bounds { first, end, .. }, mismatch) = if partition < count {
                 let bounds = in_time(source.broker.bounds(&source.topic, partition)).await?;
                 (bounds, verify(source, partition, cursor, bounds).await?)
             } else {
@@ -251,7 +251,8 @@ impl Sources {
                 true => (self.0.env.entropy.next_u64(), None),
                 false => (old.sender, cursor.last),
             };
-            let cursor = Cursor { next, last, topic_id };
+            let placed = place(source, partition, next, bounds).await?;
+            let cursor = Cursor { last: placed.last.max(last), ..placed };
             let checkpoint = Checkpoint { cursor, end, ..Checkpoint::default() };
             moved.push((
                 partition,

@@ -4,7 +4,7 @@ use futures_util::StreamExt;
 
 use super::{
     client::{Bounds, BrokerError, Fetched, Record, in_time},
-    progress::Cursor,
+    progress::{Cursor, EXPIRED},
     source::Source,
 };
 
@@ -15,6 +15,35 @@ pub(super) enum Mismatch {
     Removed,
     /// The offsets now belong to other records.
     Replaced,
+}
+
+/// Returns the cursor for a position that was chosen and not reached by reading. It names the last
+/// record before that position, by which [`verify`] recognizes a partition that was restored.
+pub(super) async fn place(
+    Source { broker, topic, .. }: &Source,
+    partition: u32,
+    next: u64,
+    Bounds { first, topic_id, .. }: Bounds,
+) -> Result<Cursor, BrokerError> {
+    let mut last = next.checked_sub(1).filter(|_| next == first).map(|it| (it, EXPIRED));
+    // Transactions and filters leave gaps, so each round searches a longer, earlier range.
+    let (mut end, mut width) = (next, 4);
+    while last.is_none() && end > first {
+        let start = end.saturating_sub(width).max(first);
+        let (mut records, mut from) = (broker.read(topic, partition, start), start);
+        while from < end {
+            match find(&mut records, from).await {
+                Ok(Some(it)) if it.offset < end => {
+                    (last, from) = (Some((it.offset, it.hash())), it.offset + 1);
+                }
+                // A seek is the way past a damaged batch.
+                Ok(_) | Err(BrokerError::Damaged { .. }) => break,
+                Err(error) => return Err(error),
+            }
+        }
+        (end, width) = (start, width.saturating_mul(4));
+    }
+    Ok(Cursor { next, last, topic_id })
 }
 
 /// Returns a partition's bounds, and the offset to which its lag is measured.

@@ -30,11 +30,14 @@ pub(super) const MAX_LETTERS: usize = 10_000;
 /// The most retries that a reader gets at a time.
 const RETRIES_AT_ONCE: usize = 1_000;
 
+/// The hash for a record that retention has removed. Only a restore can bring its offset back.
+pub(super) const EXPIRED: u64 = 0;
+
 /// A place in a partition.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Cursor {
     pub(super) next: u64,
-    /// The offset and the hash of the last record that was read, which may be after `next`.
+    /// The offset and the hash of the last record that was read or skipped, which may be after `next`.
     pub(super) last: Option<(u64, u64)>,
     pub(super) topic_id: Option<u64>,
 }

@@ -20,7 +20,7 @@ use super::{
     dead_letters,
     metrics::Counters,
     position::{Mismatch, closed, measure, verify},
-    progress::{Attached, Checkpoint, Cursor, Order, Partition, View},
+    progress::{Attached, Checkpoint, Cursor, EXPIRED, Order, Partition, View},
     receiver::{Numbered, Sender, brief},
     window::{Wait, Window},
 };
@@ -266,7 +266,8 @@ impl Reader<'_> {
                 }
             }
             // Without a stored hash, a successor could not tell that the topic was replaced.
-            if cursor.last.is_some() && self.window.lock().read.cursor.last.is_none() {
+            let known = self.window.lock().read.cursor.last;
+            if cursor.last != known && known.is_none_or(|(_, hash)| hash == EXPIRED) {
                 self.update(|read| read.cursor.last = cursor.last);
                 while self.store_checkpoint().await.is_none() {
                     sleep(INTERVAL).await;

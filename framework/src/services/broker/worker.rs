@@ -10,10 +10,10 @@ use tokio::{
 };
 
 use super::{
-    client::in_time,
+    client::{BrokerError, in_time},
     metrics::{LocalSources, Readings},
-    position::measure,
-    progress::{Attached, Checkpoint, Cursor, Order, Partition, View},
+    position::{measure, place},
+    progress::{Attached, Checkpoint, Order, Partition, View},
     reader::{INTERVAL, RECONNECT, Reader},
     receiver::brief,
     source::Source,
@@ -105,13 +105,15 @@ async fn begin(node: &Attached, count: u32) -> Result<(), BoxError> {
         // Only the partitions that the topic has at first skip their records, and begin together.
         let is_skipping = source.starts_at_end && view.partitions.is_empty();
         let new = (0..count).filter(|at| !view.partitions.contains_key(at));
-        let bounds = async |at| (at, in_time(source.broker.bounds(&source.topic, at)).await);
-        let (mut partitions, mut failure) = (Vec::new(), Ok(()));
-        for (at, bounds) in join_all(new.map(bounds)).await {
-            let Ok(bounds) = bounds.map_err(|error| failure = Err(error)) else { continue };
+        let start = async |at| {
+            let bounds = in_time(source.broker.bounds(&source.topic, at)).await?;
             let next = if is_skipping { bounds.end } else { bounds.first };
-            let cursor = Cursor { next, last: None, topic_id: bounds.topic_id };
-            let checkpoint = Checkpoint { cursor, end: bounds.end, ..Checkpoint::default() };
+            let cursor = place(source, at, next, bounds).await?;
+            Ok::<_, BrokerError>((at, Checkpoint { cursor, end: bounds.end, ..Default::default() }))
+        };
+        let (mut partitions, mut failure) = (Vec::new(), Ok(()));
+        for start in join_all(new.map(start)).await {
+            let Ok((at, checkpoint)) = start.map_err(|it| failure = Err(it)) else { continue };
             let [sender, retry_sender] = [(); 2].map(|()| node.shared.env.entropy.next_u64());
             partitions.push((at, Partition { sender, retry_sender, revision: 0, checkpoint }));
         }

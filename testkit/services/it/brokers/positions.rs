@@ -224,3 +224,55 @@ fn stopped_partition_whose_last_record_is_gone_moves_back_only_for_a_replay() {
         assert!(matches!(moved, Err(SourceError::WouldReplay { .. })), "{moved:?}");
     });
 }
+
+/// Restores the broker to its first four records while the node is down, and sends ten new ones.
+async fn assert_restore_is_noticed(world: &World) {
+    world.crash(1);
+    world.broker().truncate(IN, 0, 4);
+    world.broker().expire(IN, 0, 0);
+    send(world, "b", 100..110);
+    world.restart(1);
+    world.advance(secs(2)).await;
+    sources(world).resume(IN).await.unwrap();
+    assert_mentions(&stopped(world).await, &["has lost records"]);
+    sources(world).seek(IN, None, Seek::Offset(4), false).await.unwrap();
+    assert_list(world, "b", 100..110).await;
+}
+
+#[test]
+fn restore_stops_a_source_that_began_at_the_end() {
+    let changes: [fn(&World); 3] = [
+        |_| (),
+        |world| (5..10).for_each(|offset| world.broker().remove(IN, 0, offset)),
+        |world| world.broker().expire(IN, 0, 10),
+    ];
+    for change in changes {
+        passes(
+            Sim::new(|node, _: &World| node.register(List)).nodes(1),
+            1,
+            async |world: World| {
+                send(one_partition(&world), "a", 0..10);
+                world.broker().set_fault_rate(0.0);
+                change(&world);
+                world.upgrade(|node, it| node.register(List).source(json(it).start_at_end())).await;
+                caught_up(&world).await;
+                assert_restore_is_noticed(&world).await;
+            },
+        );
+    }
+}
+
+#[test]
+fn restore_stops_a_source_that_was_moved_in_either_direction() {
+    for read in [2, 10] {
+        on_one_node(async |world| {
+            send(&world, "a", 0..read);
+            caught_up(&world).await;
+            sources(&world).pause(IN).await.unwrap();
+            world.advance(secs(2)).await;
+            send(&world, "a", read..10);
+            sources(&world).seek(IN, None, Seek::Offset(8), true).await.unwrap();
+            assert_restore_is_noticed(&world).await;
+        });
+    }
+}
