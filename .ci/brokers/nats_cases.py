@@ -48,6 +48,13 @@ class NatsTests(cases.Cases):
         self.broker.create("deposits", retention="workqueue")
         self.orders().expect_error("needs limits retention")
 
+    def test_stream_with_a_ttl_per_message_is_refused(self) -> None:
+        if isinstance(self.broker, DebianNats):
+            self.skipTest("this server has no TTL per message")
+        self.broker.delete("deposits")
+        self.broker.create("deposits", allow_msg_ttl=True)
+        self.orders().expect_error("allows a TTL per message")
+
     def other_server(self, **config: str) -> Nats:
         server = self.enterContext(self.server(**config))
         for topic in ["deposits", "account-events"]:

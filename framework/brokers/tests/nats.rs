@@ -85,12 +85,20 @@ async fn round_trip() -> Result<(), BoxError> {
         assert_eq!(node.sources().status("in").await?.dead_letters(), dead_letters);
         node.shutdown().await;
     }
-    let name = "latest".to_owned();
-    let limited =
-        jetstream::stream::Config { name, max_messages_per_subject: 1, ..Default::default() };
-    streams.create_stream(limited).await?;
-    let error = nats.partitions("latest").await.err().ok_or("the stream was accepted")?.to_string();
-    assert!(error.contains("has a limit per subject"), "{error}");
+    let plain = || jetstream::stream::Config { name: "lossy".to_owned(), ..Default::default() };
+    let mut lossy = vec![
+        (jetstream::stream::Config { max_messages_per_subject: 1, ..plain() }, "limit per subject"),
+        (jetstream::stream::Config { allow_rollup: true, ..plain() }, "allows rollups"),
+    ];
+    if client.is_server_compatible(2, 11, 0) {
+        lossy.push((jetstream::stream::Config { allow_message_ttl: true, ..plain() }, "a TTL"));
+    }
+    for (config, cause) in lossy {
+        streams.create_stream(config).await?;
+        let error = nats.partitions("lossy").await.err().ok_or(cause)?.to_string();
+        assert!(error.contains(cause), "{error}");
+        streams.delete_stream("lossy").await?;
+    }
     Ok(server.kill().await?)
 }
 

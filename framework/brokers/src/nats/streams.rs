@@ -8,7 +8,7 @@ use std::{
 use async_nats::jetstream::{
     ErrorCode,
     context::GetStreamErrorKind,
-    stream::{Info, RetentionPolicy, Stream},
+    stream::{Config, Info, RetentionPolicy, Stream},
 };
 use duractor::broker::{Bounds, BrokerError};
 use parking_lot::Mutex;
@@ -41,6 +41,14 @@ pub(super) async fn get(connection: &Connection, name: &str) -> Result<Stream, B
     })
 }
 
+/// Describes a setting with which a stream removes messages while it keeps older ones.
+fn removes_from_middle(config: &Config) -> Option<&'static str> {
+    let has_subject_limit = config.max_messages_per_subject > 0 && !config.discard_new_per_subject;
+    (has_subject_limit.then_some("has a limit per subject"))
+        .or(config.allow_message_ttl.then_some("allows a TTL per message"))
+        .or(config.allow_rollup.then_some("allows rollups"))
+}
+
 impl Streams {
     fn with<T>(&self, name: &str, run: impl FnOnce(&mut Known) -> T) -> T {
         run(self.0.lock().entry(name.to_owned()).or_default())
@@ -68,10 +76,10 @@ impl Streams {
                 "the stream {name:?} needs limits retention"
             )));
         }
-        if info.config.max_messages_per_subject > 0 && !info.config.discard_new_per_subject {
+        if let Some(setting) = removes_from_middle(&info.config) {
             return Err(BrokerError::Rejected(format!(
-                "the stream {name:?} has a limit per subject, which would remove unread records; \
-                 limit it by age or size instead"
+                "the stream {name:?} {setting}, which could remove unread records; use a stream \
+                 that is limited only by age or size"
             )));
         }
         // The replicas of a stream without a leader may answer with old bounds.
