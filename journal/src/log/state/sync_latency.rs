@@ -22,9 +22,19 @@ struct Measured {
     since: Option<Instant>,
     /// Recent latency, smoothed over several group commits.
     recent_ms: u64,
-    /// The latency of the last group commit.
-    last: Duration,
+    /// The latencies of the last group commits, newest first.
+    latest: [Duration; 5],
     ended: Option<Instant>,
+}
+
+impl Measured {
+    /// Returns the latency of the last group commit, or the median of the latest if that is longer.
+    /// Even a slow disk completes some commits quickly.
+    fn lasting(&self) -> Duration {
+        let mut sorted = self.latest;
+        sorted.sort_unstable();
+        self.latest[0].max(sorted[sorted.len() / 2])
+    }
 }
 
 impl SyncLatency {
@@ -39,8 +49,9 @@ impl SyncLatency {
         let now = Instant::now();
         let mut measured = self.0.lock();
         let Some(since) = measured.since.take() else { return };
-        measured.last = now.saturating_duration_since(since);
-        let took_ms = measured.last.as_millis() as u64;
+        measured.latest.rotate_right(1);
+        measured.latest[0] = now.saturating_duration_since(since);
+        let took_ms = measured.latest[0].as_millis() as u64;
         measured.recent_ms = (3 * measured.recent_ms + took_ms) / 4;
         measured.ended = Some(now);
         measured.since = more().then_some(now);
@@ -56,16 +67,17 @@ impl SyncLatency {
     pub(crate) fn delay_ms(&self) -> u64 {
         let measured = self.0.lock();
         let waits = measured.since.map_or(0, |since| since.elapsed().as_millis() as u64);
+        let [last, lasting] = [measured.latest[0], measured.lasting()];
         let recent_ms = match measured.ended.map(|ended| ended.elapsed()) {
-            Some(age) if age < 2 * SLOW && measured.last >= SLOW => {
-                measured.recent_ms.max(measured.last.as_millis() as u64)
+            Some(age) if age < 2 * SLOW && last >= SLOW => {
+                measured.recent_ms.max(last.as_millis() as u64)
             }
             Some(age) if age < MEASUREMENT_TTL && measured.recent_ms >= SLOW.as_millis() as u64 => {
                 measured.recent_ms
             }
             // A shorter latency counts only while it lasts, so that one stall is not reported for
             // seconds on a log that gets few writes.
-            Some(age) if age < 2 * SLOW => measured.recent_ms.min(measured.last.as_millis() as u64),
+            Some(age) if age < 2 * SLOW => measured.recent_ms.min(lasting.as_millis() as u64),
             _ => 0,
         };
         waits.max(recent_ms)
@@ -97,6 +109,22 @@ mod tests {
             assert_eq!(sync_latency.delay_ms(), 1_500);
             advance(took / 15).await;
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn quick_commits_among_slow_ones_do_not_hide_a_slow_disk() {
+        let sync_latency = SyncLatency::default();
+        let delay_after = async |ms| {
+            commit(&sync_latency, Duration::from_millis(ms), false).await;
+            sync_latency.delay_ms()
+        };
+        for _ in 0..5 {
+            delay_after(100).await;
+        }
+        for ms in [14, 100, 100, 0, 100, 16, 100, 100, 100, 1, 9] {
+            assert!(delay_after(ms).await >= 30, "after a commit of {ms} ms");
+        }
+        assert_eq!(delay_after(2).await, 9, "most commits are quick again");
     }
 
     #[tokio::test(start_paused = true)]
