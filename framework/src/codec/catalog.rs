@@ -193,13 +193,20 @@ pub(crate) enum Verdict {
     Incompatible { conflict: SchemaConflict, generation: Generation },
 }
 
-/// The recorded shapes of each subject, oldest first.
+/// The recorded shapes of each subject, and the subjects themselves, both oldest first.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Catalog(BTreeMap<Key, Vec<Entry>>);
+pub(crate) struct Catalog(BTreeMap<Key, Vec<Entry>>, Vec<Key>);
 
 impl Catalog {
     pub(crate) fn add(&mut self, entry: Entry) {
-        self.0.entry(entry.key.clone()).or_default().push(entry);
+        let history = self.0.entry(entry.key.clone()).or_default();
+        self.1.extend(history.is_empty().then(|| entry.key.clone()));
+        history.push(entry);
+    }
+
+    /// Returns the subjects in the order in which they were first recorded.
+    pub(crate) fn keys_by_age(&self) -> &[Key] {
+        &self.1
     }
 
     pub(crate) fn entries(&self) -> impl Iterator<Item = &Entry> {

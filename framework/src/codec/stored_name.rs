@@ -4,6 +4,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+/// The text between the names of the two commands in that of an `Answered`.
+pub(crate) const ANSWERS: &str = "#answers#";
+
 /// A name under which data is stored. Pass it to [`NodeBuilder::retire`](crate::NodeBuilder::retire).
 // Stored as JSON.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -33,7 +36,7 @@ impl StoredName {
         Self(Name::Event { kind: kind.to_owned(), name: name.to_owned() })
     }
 
-    /// Names a command of a kind.
+    /// Names a command of a kind. The name of an `Answered<Post, Book>` is `Book#answers#Post`.
     #[must_use]
     pub fn command(kind: &str, name: &str) -> Self {
         Self(Name::Command { kind: kind.to_owned(), name: name.to_owned() })
@@ -79,6 +82,13 @@ impl StoredName {
                     "add `#[event(name = {name:?})]`; if it was removed, list it in `#[event(retired(..))]`"
                 ),
                 format!("event({kind:?}, {name:?})"),
+            ),
+            Name::Command { kind, name } if name.contains(ANSWERS) => (
+                "the commands that wait for its asks would never end",
+                "keep the stored names of both commands; if the handler of `Answered` was removed, \
+                 keep it until `duractor deliveries` lists none of those asks"
+                    .to_owned(),
+                format!("command({kind:?}, {name:?})"),
             ),
             Name::Command { kind, name } => (
                 "its pending deliveries and reminders would fail",

@@ -10,12 +10,10 @@ use crate::{
     codec::{
         CodecError,
         command::{ReplyUpcasts, decode_reply, encode_reply},
+        stored_name::ANSWERS as INFIX,
     },
     entity::{activity_result::Name, delivery_outcome::DeliveryError, system_state::Call},
 };
-
-/// The text between the names of the two commands in that of an [`Answered`].
-const INFIX: &str = "#answers#";
 
 /// The command that continues the command `C`, which has [asked](crate::Effect::ask) another entity
 /// to execute `A`. The entity handles it exactly once per ask, and its reply is the reply to `C`.

@@ -186,7 +186,8 @@ pub enum NodeError {
         /// The name of the activity's input.
         activity: String,
     },
-    /// The release lacks names under which data is stored, and adds others that may replace them.
+    /// The release lacks names under which data is stored, and either adds others that may replace
+    /// them or has removed the handler of an [`Answered`](crate::entities::Answered).
     #[error("{}", advise(names))]
     MissingNames {
         /// The names. Restore them, or [retire](crate::NodeBuilder::retire) them.

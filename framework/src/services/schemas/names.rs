@@ -2,6 +2,9 @@
 //!
 //! A release that lacks a recorded name, and adds a name of the same sort, is refused until it
 //! retires the former. A rollback adds no name, so it passes.
+//!
+//! The handler of an `Answered` is needed by the commands that wait for it, so it must be retired even
+//! if nothing replaces it. A rollback is then recognized by having nothing as new as that handler.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,11 +15,16 @@ use crate::{
         declare::declared,
         stored_name::StoredName,
     },
-    entity::system_state::is_reserved,
+    entity::{answer::answered_by, system_state::is_reserved},
 };
 
 /// The start of the names of the commands that every workflow has.
 const WORKFLOW_COMMANDS: &str = "workflow.";
+
+/// Returns whether a subject stands for the handler of an `Answered`, which has only a reply's shape.
+pub(super) fn is_answer(subject: &Subject) -> bool {
+    matches!(subject, Subject::Reply { name, .. } if answered_by(name).is_some())
+}
 
 /// Returns the application's names in a key.
 fn names_in(Key { kind, subject }: &Key) -> impl Iterator<Item = StoredName> {
@@ -26,6 +34,7 @@ fn names_in(Key { kind, subject }: &Key) -> impl Iterator<Item = StoredName> {
     let name = match subject {
         Subject::Event { name, .. } if is_own(name) => Some(StoredName::event(kind, name)),
         Subject::Command { name, .. } if is_own(name) => Some(StoredName::command(kind, name)),
+        Subject::Reply { name, .. } if is_answer(subject) => Some(StoredName::command(kind, name)),
         Subject::Projection { name, .. } => Some(StoredName::projection(name)),
         Subject::Source { name } => Some(StoredName::source(name)),
         _ => None,
@@ -46,6 +55,9 @@ pub(super) struct Names<'a> {
     added: Vec<StoredName>,
     /// The retired names that the release has, as after a rollback.
     returned: Vec<StoredName>,
+    /// The subjects that were first recorded after all those of the release, so that it may be a
+    /// rollback to before them.
+    newer: &'a [Key],
 }
 
 impl<'a> Names<'a> {
@@ -65,12 +77,18 @@ impl<'a> Names<'a> {
             let has_kind = name.parent().is_none_or(|kind| own.contains(&kind));
             has_kind && !own.contains(name) && !is_retired(name)
         });
-        Self { dropped: recorded, added, returned }
+        let mut rest: BTreeSet<_> =
+            shapes.iter().map(|it| &it.key).filter(|it| it.subject != Subject::Kind).collect();
+        let all = catalog.keys_by_age();
+        let newest = all.iter().position(|key| rest.remove(key) && rest.is_empty());
+        Self { dropped: recorded, added, returned, newer: newest.map_or(&[], |at| &all[at + 1..]) }
     }
 
-    /// Returns whether a dropped name may have been renamed.
-    pub(super) fn is_replaced(&self, name: &StoredName) -> bool {
+    /// Returns whether a dropped name may have been renamed, or is a handler that has been removed.
+    pub(super) fn must_retire(&self, name: &StoredName) -> bool {
+        let is_removed = |key: &&Key| is_answer(&key.subject) && !self.newer.contains(key);
         self.added.iter().any(|added| added.is_sibling(name))
+            || self.dropped.get(name).is_some_and(|keys| keys.iter().any(is_removed))
     }
 
     /// Returns the entries that record which names a release retires, and which it brings back.

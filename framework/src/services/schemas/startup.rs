@@ -12,7 +12,7 @@ use tokio::{
 
 use super::{
     histories, multi_site,
-    names::Names,
+    names::{Names, is_answer},
     store::{self, Append, Read, SHARD},
     usage,
 };
@@ -179,11 +179,11 @@ impl Recorder {
         }
     }
 
-    /// Retires the replaced names under which nothing is stored. Only a node that is alone can know that.
+    /// Retires the dropped names under which nothing is stored. Only a node that is alone can know that.
     async fn retire_unused_names(&mut self) {
         let names = Names::compare(&self.expected, &self.release.shapes);
         for (name, keys) in &names.dropped {
-            if !names.is_replaced(name)
+            if !names.must_retire(name)
                 || self.release.retired.contains(name)
                 || !catch_up(&self.shared).await
             {
@@ -209,7 +209,7 @@ impl Recorder {
         let Release { shapes, accepted, retired, .. } = &self.release;
         let names = Names::compare(catalog, shapes);
         let stranded =
-            names.dropped.keys().filter(|it| names.is_replaced(it) && !retired.contains(it));
+            names.dropped.keys().filter(|it| names.must_retire(it) && !retired.contains(it));
         let stranded: Vec<_> = stranded.cloned().collect();
         if !stranded.is_empty() {
             return Err(NodeError::MissingNames { names: stranded });
@@ -217,7 +217,10 @@ impl Recorder {
         let mut entries = names.entries(retired);
         entries.extend(catalog.changed_upcasts(shapes));
         let mut conflicts = Vec::<SchemaConflict>::new();
-        for shape in shapes {
+        // The handlers of answers come first, so that the rest of their release does not look older.
+        let (answers, others): (Vec<_>, _) =
+            shapes.iter().partition(|it| is_answer(&it.key.subject));
+        for shape in answers.into_iter().chain(others) {
             let current = catalog.generation(&shape.key);
             match catalog.judge(shape) {
                 Verdict::Recorded => {}

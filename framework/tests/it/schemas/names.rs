@@ -153,3 +153,57 @@ async fn other_query_needs_a_new_version() {
     assert_eq!(missing(mailer(world.builder(), "mails", "", 2)).await, []);
     assert_eq!(pay(&world).await, 2);
 }
+
+/// Defines a kind whose command `post` has this effect, and which has these other methods.
+macro_rules! poster {
+    ($name:ident, $effect:expr, $($method:tt)*) => {
+        mod $name {
+            use super::*;
+
+            pub(super) struct App;
+
+            #[entity(kind = "poster")]
+            impl App {
+                fn apply((): &mut (), _: &Paid) {}
+
+                #[command]
+                pub(super) fn post() -> Effect<Self, ()> {
+                    $effect
+                }
+
+                $($method)*
+            }
+        }
+    };
+}
+
+poster!(silent, Effect::reply(()),);
+poster!(
+    asking,
+    Effect::ask::<first::App, _, _>("a", first::Pay {}),
+    #[handle]
+    fn paid(_: duractor::entities::Answered<Post, first::Pay>) {}
+);
+
+#[tokio::test]
+async fn handler_of_an_answer_is_removed_only_if_it_is_retired_or_by_a_rollback() {
+    let name = StoredName::command("poster", "Pay#answers#Post");
+    for has_run_before in [false, true] {
+        let world = Dir::new();
+        let silent = || world.builder().register(silent::App);
+        if has_run_before {
+            assert_eq!(missing(silent()).await, []);
+        }
+        // The ask stays pending, because its receiver is not registered.
+        let node = world.builder().register(asking::App).start().await.unwrap();
+        node.entity::<asking::App>("a").unwrap().tell(asking::Post {}).unwrap();
+        let poster = node.entity::<asking::App>("a").unwrap();
+        assert_eq!(poster.pending_work().await.unwrap().deliveries.len(), 1);
+        node.shutdown().await;
+
+        let refused = std::slice::from_ref(&name);
+        assert_eq!(missing(silent()).await, if has_run_before { &[] } else { refused });
+        assert_eq!(missing(silent().register(first::App)).await, refused);
+        assert_eq!(missing(silent().register(first::App).retire(name.clone())).await, []);
+    }
+}
