@@ -163,16 +163,45 @@ fn retry_after_survives_a_restart() {
 }
 
 #[test]
-fn failover_exceeds_a_rate_by_at_most_as_much_again() {
-    let settings = ActivitySettings::default().limit(Limit::default().rate(20, secs(2)));
-    for node in 1..=3 {
+fn rate_holds_across_a_failover() {
+    for (node, period) in (1..=3).flat_map(|node| [(node, secs(1)), (node, secs(10))]) {
+        let settings = ActivitySettings::default().limit_per_key(Limit::default().rate(20, period));
         passes(sim(settings), 1, async |world: World| {
             order(&world, "a", 10, 0).await;
-            starts(&world, "", 30).await;
+            starts(&world, "", 40).await;
             world.kill(node);
-            assert!(peak(&starts(&world, "", 120).await, secs(2)) <= 40);
+            assert_eq!(peak(&starts(&world, "", 120).await, period), 20);
         });
     }
+}
+
+#[test]
+fn rate_holds_across_restarts_of_all_nodes() {
+    let twice = Limit::default().rate(2, secs(40));
+    let settings = ActivitySettings::default();
+    for (settings, nodes) in [(settings.limit(twice), 1), (settings.limit_per_key(twice), 3)] {
+        passes(sim(settings).nodes(nodes), 1, async |world: World| {
+            order(&world, "a", 1, 0).await;
+            for _ in 0..12 {
+                world.advance(secs(7)).await;
+                (1..=nodes).for_each(|node| world.crash(node));
+                (1..=nodes).for_each(|node| world.restart(node));
+            }
+            let starts = starts(&world, "", 6).await;
+            assert_eq!(peak(&starts, secs(40)), 2);
+            assert!(starts[4] - starts[0] < secs(90), "{:?}", starts[4] - starts[0]);
+        });
+    }
+}
+
+#[test]
+fn turn_that_is_stored_slowly_is_not_lost() {
+    let settings = strict().limit_per_key(Limit::default().rate(1, secs(3_600)));
+    passes(sim(settings), 1, async |world: World| {
+        world.entity::<Caller>("a").order("a".into(), 1, 0).await.unwrap();
+        (1..=3).for_each(|node| world.slow_disk(node, millis(600)));
+        assert_eq!(starts(&world, "a", 1).await.len(), 1);
+    });
 }
 
 #[test]

@@ -19,9 +19,6 @@ pub(crate) const PROMISE: &str = "(promise)";
 /// The start of a call's last error if its entity has rejected the result. This text is stored.
 pub(crate) const REJECTED: &str = "the entity cannot handle the result";
 
-/// The start of a call's last error if the attempt has chosen its retry's delay. This text is stored.
-pub(crate) const DELAYED: &str = "the outside system asks for a delay";
-
 /// An idempotency key.
 pub(crate) type CallKey = [u8; 16];
 
@@ -44,6 +41,9 @@ pub(crate) struct PendingCall {
     /// They are stored separately.
     #[serde(skip)]
     pub(crate) details: Option<Box<Details>>,
+    /// Whether the last attempt has chosen the delay of its retry. This is stored separately.
+    #[serde(skip)]
+    pub(crate) is_delayed: bool,
 }
 
 /// What only some calls have. This type is stored, so its fields must stay in this order.
@@ -83,6 +83,13 @@ pub(crate) struct FailedAttempt {
     pub(crate) retry_at: Timestamp,
 }
 
+/// A failed attempt, and whether it has chosen the delay of its retry.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Retry {
+    pub(crate) attempt: FailedAttempt,
+    pub(crate) is_delayed: bool,
+}
+
 /// A test that selects calls by their input.
 #[derive(Clone)]
 pub(crate) struct CallFilter(pub(crate) Arc<dyn Fn(&Call) -> bool + Send + Sync>);
@@ -119,6 +126,17 @@ impl Activities {
         let all = self.pending.iter().map(|(number, call)| (*number, call.options().place));
         let places: Vec<_> = all.filter(|(_, place)| *place != Place::default()).collect();
         (!places.is_empty()).then_some(Section::CallPlaces { places })
+    }
+
+    /// Returns the section for the calls whose attempt has chosen a delay, if there are any.
+    pub(super) fn delayed(&self) -> Option<Section> {
+        let delayed = self.pending.iter().filter(|(_, call)| call.is_delayed);
+        let numbers: Vec<_> = delayed.map(|(number, _)| *number).collect();
+        (!numbers.is_empty()).then_some(Section::DelayedCalls { numbers })
+    }
+
+    pub(super) fn set_delayed(&mut self, number: u64, is_delayed: bool) {
+        self.pending.entry(number).and_modify(|call| call.is_delayed = is_delayed);
     }
 
     /// Returns the section for the calls' details, if there are any.
@@ -170,6 +188,7 @@ impl Activities {
             stop: None,
             wants_result: true,
             details: None,
+            is_delayed: false,
         };
         self.insert(number, call);
     }

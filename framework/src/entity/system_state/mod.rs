@@ -128,8 +128,13 @@ pub(crate) enum Reserved {
     #[event(name = "duractor.call")]
     Called { number: u64, key: CallKey, input: Call },
     /// An attempt of the call failed, and another will follow.
-    #[event(name = "duractor.call-failed")]
-    CallFailed { number: u64, attempt: FailedAttempt },
+    #[event(name = "duractor.call-failed", version = 2)]
+    CallFailed {
+        number: u64,
+        attempt: FailedAttempt,
+        #[event(since = 2)]
+        is_delayed: bool,
+    },
     /// The call was stopped, or its next attempt was brought forward.
     #[event(name = "duractor.call-changed")]
     CallChanged { number: u64, revision: u64, stop: Option<Stop> },
@@ -201,6 +206,9 @@ enum Section {
     /// Follows `CallDetails`.
     #[event(name = "call-places")]
     CallPlaces { places: Vec<(u64, Place)> },
+    /// Follows `Activities`.
+    #[event(name = "delayed-calls")]
+    DelayedCalls { numbers: Vec<u64> },
 }
 
 /// An encoded section: its name, version and fields.
@@ -370,7 +378,10 @@ impl SystemState {
             }
             Reserved::StillDeleted {} | Reserved::Answered {} | Reserved::Absent {} => {}
             Reserved::Called { number, key, input } => activities.add(number, key, input, at),
-            Reserved::CallFailed { number, attempt } => activities.failed(number, attempt),
+            Reserved::CallFailed { number, attempt, is_delayed } => {
+                activities.failed(number, attempt);
+                activities.set_delayed(number, is_delayed);
+            }
             Reserved::CallChanged { number, revision, stop } => {
                 activities.change(number, revision, stop)
             }
@@ -408,9 +419,14 @@ impl SystemState {
         sections.extend((activities.last > 0).then(|| activities.section()));
         sections.extend(parts.waits.sections());
         sections.extend(
-            [outbox.outcomes_section(), activities.details(), activities.places()]
-                .into_iter()
-                .flatten(),
+            [
+                outbox.outcomes_section(),
+                activities.details(),
+                activities.places(),
+                activities.delayed(),
+            ]
+            .into_iter()
+            .flatten(),
         );
         let deletion = |LastDeletion { at, marked }| Section::Deletion { at, marked };
         sections.extend(parts.deletion.map(deletion));
@@ -461,6 +477,9 @@ impl SystemState {
                         places
                             .into_iter()
                             .for_each(|(number, it)| parts.activities.place(number, it));
+                    }
+                    Section::DelayedCalls { numbers } => {
+                        numbers.into_iter().for_each(|it| parts.activities.set_delayed(it, true));
                     }
                     Section::CallDetails { details } => {
                         for (number, stored) in details {

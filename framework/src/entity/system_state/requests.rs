@@ -8,7 +8,7 @@ use duractor_journal::{EntityId, Timestamp};
 
 use super::{
     AssignedNumbers, Call, Reserved, SystemState, Then,
-    activities::{CallFilter, CallKey, FailedAttempt, Stop},
+    activities::{CallFilter, CallKey, Retry, Stop},
     inbox::{DedupResult, Inbox, PartitionId, SenderId},
     outbox::{MAX_DEAD_LETTERS, floor},
     reminders::Reminders,
@@ -79,7 +79,7 @@ pub(crate) enum Origin {
     Reminder { id: u64, given_up: Option<String> },
     /// The attempt of one of the entity's calls that followed this many failures. It has ended the
     /// call, unless it has `failed` too.
-    Activity { number: u64, failures: u32, failed: Option<Box<FailedAttempt>> },
+    Activity { number: u64, failures: u32, failed: Option<Box<Retry>> },
 }
 
 /// An item of an entity's background work.
@@ -299,8 +299,9 @@ impl Origin {
             Origin::Activity { number, failed: None, .. } => {
                 Reserved::CallEnded { number: *number }
             }
-            Origin::Activity { number, failed: Some(attempt), .. } => {
-                Reserved::CallFailed { number: *number, attempt: (**attempt).clone() }
+            Origin::Activity { number, failed: Some(retry), .. } => {
+                let Retry { attempt, is_delayed } = (**retry).clone();
+                Reserved::CallFailed { number: *number, attempt, is_delayed }
             }
         }
     }

@@ -84,6 +84,8 @@ fn event_encodings_are_stable() {
     let cancelled = Reserved::ReminderCancelled { name: "n".into() };
     let called = Reserved::Called { number: 7, key: [1; 16], input: call() };
     let attempt = FailedAttempt { revision: 8, error: "e".into(), retry_at: Timestamp(300) };
+    let failed =
+        |is_delayed| Reserved::CallFailed { number: 7, attempt: attempt.clone(), is_delayed };
     let stop = Some(Stop::ByOperator("r".into()));
     let changed = Reserved::CallChanged { number: 7, revision: 8, stop };
     let sender = Sender::Request(crate::RequestId::new("r").unwrap());
@@ -107,7 +109,8 @@ fn event_encodings_are_stable() {
         (&[all], "duractor.calls-cancelled", 1, "08020507"),
         (&[answered], "duractor.call-changed", 1, "070801020172"),
         (&[called], "duractor.call", 1, "01430201700101010101010101010101010101010107"),
-        (&[Reserved::CallFailed { number: 7, attempt }], "duractor.call-failed", 1, "080165ac0207"),
+        (&[failed(false)], "duractor.call-failed", 1, "080165ac0207"),
+        (&[failed(true)], "duractor.call-failed", 2, "080165ac020107"),
         (&[changed], "duractor.call-changed", 1, "070801010172"),
         (&[Reserved::CallEnded { number: 7 }], "duractor.call-ended", 1, "07"),
         (&[awaited], "duractor.call-awaited", 1, "070157010100017201016401016b0176"),
@@ -165,6 +168,7 @@ fn section_encodings_are_stable() {
             "01070143020170010172",
         ),
         (&[Section::CallPlaces { places: vec![(7, place())] }], "call-places", 1, "010701010501fe"),
+        (&[Section::DelayedCalls { numbers: vec![7] }], "delayed-calls", 1, "0107"),
         (&[Section::Imported { imported }], "imported", 1, "01020304"),
         (&[Section::CallDetails { details }], "call-details", 1, "010700000000010131"),
         (&[traced.metadata_section().unwrap()], "metadata", 1, metadata),

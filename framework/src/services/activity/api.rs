@@ -15,11 +15,7 @@ use super::{
 };
 use crate::{
     codec::event::Event,
-    entity::{
-        emitted::Emitted,
-        erased_effect::BoxError,
-        system_state::activities::{DELAYED, PendingCall},
-    },
+    entity::{emitted::Emitted, erased_effect::BoxError, system_state::activities::PendingCall},
     net::framing::short,
     runtime::{live::Emitter, node_context::NodeSlot},
     support::task::Backoff,
@@ -106,10 +102,13 @@ impl ActivitySettings {
     /// Limits the attempts of all nodes and tenants together. A rate spreads them evenly over its
     /// period. Waiting for a turn does not count as an attempt, nor toward its timeout.
     ///
+    /// A rate holds across failovers and restarts. For that, the turns of a period of more than a
+    /// second are stored before their attempts begin, and a shorter period is waited out.
+    ///
     /// One node applies the limits. If it fails or hands off its shard, no attempt begins for about a
-    /// second after the next has taken over. That one does not know the earlier turns, so up to
-    /// twice a rate can begin in the period that spans the change. The attempts of a node that has
-    /// not reached it for 3 seconds no longer count as running.
+    /// second after the next has taken over. The attempts of a node that has not reached it for 3
+    /// seconds no longer count as running. While a member runs Duractor 0.1, each upgraded node
+    /// applies the limits to its own calls instead.
     pub fn limit(self, limit: Limit) -> Self {
         Self { limit, ..self }
     }
@@ -131,8 +130,7 @@ impl ActivitySettings {
     /// Returns the longest delay that can follow a call's last failure.
     pub(super) fn longest_delay(self, call: &PendingCall) -> Duration {
         let backoff = self.of(call).delay(call.failures.saturating_sub(1), 0);
-        let is_delayed = call.last_error.as_ref().is_some_and(|error| error.starts_with(DELAYED));
-        if is_delayed { backoff.max(MAX_RETRY_AFTER) } else { backoff }
+        if call.is_delayed { backoff.max(MAX_RETRY_AFTER) } else { backoff }
     }
 
     /// Returns the settings of a call, which may override these.
@@ -334,9 +332,7 @@ impl ActivityError {
     /// header `Retry-After` asks. The delay replaces the backoff, but is at least its first one and at
     /// most 24 hours. It holds back only this call, and the attempt counts as failed.
     pub fn retry_after(error: impl ToString, delay: Duration) -> Self {
-        let delay = delay.min(MAX_RETRY_AFTER);
-        let text = format!("{DELAYED} of {delay:?}: {}", error.to_string());
-        Self { retry_after: Some(delay), ..Self::retry(text) }
+        Self { retry_after: Some(delay.min(MAX_RETRY_AFTER)), ..Self::retry(error) }
     }
 
     /// Creates a final error, which ends the call with

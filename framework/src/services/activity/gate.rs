@@ -1,20 +1,23 @@
 //! The gate, which hands out an activity's turns for the whole cluster. It uses no clocks or tasks.
 //!
-//! Each node reports all that it runs and wants, and gets its new turns in the reply. The gate stores
-//! nothing, so a new one learns what is running from the next reports.
+//! Each node reports all that it runs and wants, and gets its new turns in the reply. A new gate
+//! learns what is running from the next reports, and the earlier turns from the
+//! [ledger](super::ledger).
 
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, VecDeque},
-    mem,
+    iter, mem,
     time::Duration,
 };
 
+use duractor_journal::Timestamp;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::{
     lane::{Lane, Rota},
+    ledger::{Counts, PerLimit, Turns},
     limit::Limit,
 };
 use crate::Command;
@@ -36,22 +39,26 @@ pub(super) struct Want {
     pub(super) waited: Duration,
 }
 
-/// A node's calls to one activity. The reply has the lanes that get a turn, and the time after which
-/// to report again if nothing changes.
+/// A node's calls to one activity.
 #[derive(Debug, Clone, Command)]
-#[command(reply = (Vec<Lane>, Duration), name = "duractor.turns")]
+#[command(reply = Reply, name = "duractor.turns")]
 pub(super) struct Report {
     /// A random number for the node's process.
     pub(super) node: u64,
     pub(super) sequence: u64,
-    pub(super) limit: Limit,
-    pub(super) limit_per_key: Limit,
+    pub(super) limits: PerLimit<Limit>,
     /// The keys of the running attempts.
     pub(super) running: Vec<u64>,
     /// How many more attempts the node can run.
     pub(super) free: usize,
     pub(super) wants: Vec<Want>,
 }
+
+/// The lanes that get a turn, and the time after which to report again if nothing changes.
+pub(super) type Reply = (Vec<Lane>, Duration);
+
+/// The reply that gives no turn yet.
+pub(super) const ASK_AGAIN: Reply = (Vec::new(), MIN_PAUSE);
 
 struct Reporter {
     /// The latest report, with the turns that have been given since.
@@ -76,7 +83,9 @@ impl Reporter {
 /// The turns within the period of a rate, by key.
 #[derive(Default)]
 struct Recent {
-    /// When each leaves the period.
+    /// The keys of those that no node may have yet. Their period has not begun.
+    new: Vec<u64>,
+    /// When each other one leaves the period.
     ends: VecDeque<(Instant, u64)>,
     counts: BTreeMap<u64, u32>,
 }
@@ -95,12 +104,21 @@ impl Recent {
             && limit.rate.is_none_or(|(most, _)| recent < most)
     }
 
-    fn add(&mut self, limit: Limit, key: u64, now: Instant) {
-        if let Some((_, period)) = limit.rate {
-            // Some turns take longer than others to reach their node.
-            self.ends.push_back((now + period + (period / 50).min(MAX_PAUSE), key));
+    fn add(&mut self, limit: Limit, key: u64) {
+        if limit.rate.is_some() {
+            self.new.push(key);
             *self.counts.entry(key).or_default() += 1;
         }
+    }
+
+    /// Adds stored turns. `clock` is the wall-clock time at `now`.
+    fn restore(&mut self, limit: Limit, stored: Counts, (now, clock): (Instant, Timestamp)) {
+        for ((at, key), count) in stored {
+            let end = now + limit.span().saturating_sub(clock.since(at));
+            self.ends.extend(iter::repeat_n((end, key), count as usize));
+            *self.counts.entry(key).or_default() += count;
+        }
+        self.ends.make_contiguous().sort_unstable();
     }
 }
 
@@ -121,13 +139,27 @@ impl Gate {
         Self { nodes, rota, all, by_key, due: opens + BURST, last_turn: opens }
     }
 
-    pub(super) fn answer(&mut self, report: Report, now: Instant) -> (Vec<Lane>, Duration) {
-        let Report { node, sequence, limit, limit_per_key, .. } = report;
+    /// Continues from the stored turns of earlier gates.
+    pub(super) fn restore(
+        &mut self,
+        [limit, per_key]: PerLimit<Limit>,
+        [all, by_key]: PerLimit<Counts>,
+        (now, clock): (Instant, Timestamp),
+    ) {
+        if let Some((last, _)) = all.keys().next_back() {
+            self.due = self.due.max(now + limit.interval().saturating_sub(clock.since(*last)));
+        }
+        self.all.restore(limit, all, (now, clock));
+        self.by_key.restore(per_key, by_key, (now, clock));
+    }
+
+    /// Takes a node's report. Returns `false` if the gate has a newer one.
+    pub(super) fn note(&mut self, report: Report, now: Instant) -> bool {
+        let Report { node, sequence, .. } = report;
         self.nodes.retain(|_, it| now < it.at + LEASE);
         if self.nodes.get(&node).is_some_and(|known| known.report.sequence > sequence) {
-            return (Vec::new(), MIN_PAUSE);
+            return false;
         }
-        let is_waiting = !report.wants.is_empty();
         let mut reporter = Reporter { report, at: now, turns: Vec::new() };
         self.nodes
             .remove(&node)
@@ -135,12 +167,35 @@ impl Gate {
             .flat_map(|it| it.turns)
             .for_each(|it| reporter.give(it));
         self.nodes.insert(node, reporter);
-        self.give_turns((limit, limit_per_key), now);
-        let turns = self.nodes.get_mut(&node).map(|it| mem::take(&mut it.turns));
-        (turns.unwrap_or_default(), if is_waiting { self.pause(now) } else { MAX_PAUSE })
+        true
     }
 
-    fn give_turns(&mut self, (limit, per_key): (Limit, Limit), now: Instant) {
+    /// Returns the turns that must be stored before any is [released](Self::release).
+    pub(super) fn unstored(&self, [limit, per_key]: PerLimit<Limit>) -> Option<PerLimit<Turns>> {
+        let turns = [(limit, &self.all), (per_key, &self.by_key)].map(|(limit, recent)| {
+            let keys = if limit.is_stored() { recent.new.clone() } else { Vec::new() };
+            Turns { keys, span: limit.span() }
+        });
+        turns.iter().any(|it| !it.keys.is_empty()).then_some(turns)
+    }
+
+    /// Lets the nodes have the new turns, whose period begins now.
+    pub(super) fn release(&mut self, [limit, per_key]: PerLimit<Limit>, now: Instant) {
+        for (limit, recent) in [(limit, &mut self.all), (per_key, &mut self.by_key)] {
+            recent.ends.extend(recent.new.drain(..).map(|key| (now + limit.span(), key)));
+        }
+    }
+
+    /// Hands a node its turns.
+    pub(super) fn reply(&mut self, node: u64, now: Instant) -> Reply {
+        let Some(reporter) = self.nodes.get_mut(&node) else { return ASK_AGAIN };
+        let (turns, is_waiting) =
+            (mem::take(&mut reporter.turns), !reporter.report.wants.is_empty());
+        (turns, if is_waiting { self.pause(now) } else { MAX_PAUSE })
+    }
+
+    /// Gives all turns that the limits allow.
+    pub(super) fn give_turns(&mut self, [limit, per_key]: PerLimit<Limit>, now: Instant) {
         self.all.expire(now);
         self.by_key.expire(now);
         let mut running = BTreeMap::<u64, u32>::new();
@@ -173,11 +228,10 @@ impl Gate {
                 return;
             };
             *running.entry(lane.key).or_default() += 1;
-            self.all.add(limit, 0, now);
-            self.by_key.add(per_key, lane.key, now);
+            self.all.add(limit, 0);
+            self.by_key.add(per_key, lane.key);
             self.rota.served(&lane);
-            self.due = self.due.max(now)
-                + limit.rate.map_or(Duration::ZERO, |(most, period)| period / most);
+            self.due = self.due.max(now) + limit.interval();
             self.last_turn = now;
             self.nodes.entry(node).and_modify(|it| it.give(lane));
         }

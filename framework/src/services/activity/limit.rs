@@ -4,6 +4,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+/// The longest period whose turns are not stored. A new gate waits until they have left it.
+const SHORT_PERIOD: Duration = Duration::from_secs(1);
+/// The most by which a turn counts longer than its period.
+const MAX_MARGIN: Duration = Duration::from_millis(200);
+
 /// A limit on the attempts of an activity, on all nodes together. The default limits nothing,
 /// and a node refuses a limit of zero. See
 /// [`ActivitySettings::limit`](super::ActivitySettings::limit).
@@ -25,6 +30,22 @@ impl Limit {
     pub fn rate(self, attempts: u32, period: Duration) -> Self {
         let period = period.min(Duration::from_hours(365 * 24));
         Self { rate: Some((attempts, period)), ..self }
+    }
+
+    /// Returns how long a turn counts toward the rate. That exceeds the period, because some turns
+    /// take longer than others to reach their node.
+    pub(super) fn span(self) -> Duration {
+        self.rate.map_or(Duration::ZERO, |(_, period)| period + (period / 50).min(MAX_MARGIN))
+    }
+
+    /// Returns the time between two turns at an even pace.
+    pub(super) fn interval(self) -> Duration {
+        self.rate.map_or(Duration::ZERO, |(most, period)| period / most)
+    }
+
+    /// Returns whether the rate's turns are stored.
+    pub(super) fn is_stored(self) -> bool {
+        self.rate.is_some_and(|(_, period)| period > SHORT_PERIOD)
     }
 
     pub(super) fn is_zero(self) -> bool {

@@ -31,6 +31,7 @@ mod checkpoint;
 mod drain;
 mod gate;
 mod lane;
+mod ledger;
 mod limit;
 mod queue;
 mod report;
@@ -99,6 +100,7 @@ impl ActivityService {
 impl Service for ActivityService {
     fn declare(&self, node: &mut Declarations) {
         node.state(self.runners.clone());
+        node.kind(ledger::Ledger);
         node.state(turns::Gates::default());
         node.command(ClientAccess::Denied, RateLimit::Counted, turns::answer);
         node.state(CallHooks {

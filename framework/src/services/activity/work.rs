@@ -24,7 +24,7 @@ use crate::{
         activity_result::{ActivityFailure, RawResult},
         system_state::{
             Origin,
-            activities::{CallKey, FailedAttempt},
+            activities::{CallKey, FailedAttempt, Retry},
         },
     },
     runtime::{
@@ -167,10 +167,11 @@ async fn record(
     retry_after: Option<Duration>,
 ) -> Option<Duration> {
     let CallWork { mailbox, number, call, .. } = work;
+    let retry_after = retry_after.filter(|_| mailbox.kind.shared.has_level(10));
     let delay = plan_retry(runner, work, &ended, (call.failures, retry_after))?;
     let retry_at = mailbox.kind.shared.env.clock.now().plus(delay);
     let attempt = FailedAttempt { revision: call.revision, error: ended.err()?, retry_at };
-    let failed = Some(Box::new(attempt));
+    let failed = Some(Box::new(Retry { attempt, is_delayed: retry_after.is_some() }));
     let origin = Origin::Activity { number: *number, failures: call.failures, failed };
     record_completion(mailbox, origin).await;
     Some(delay)

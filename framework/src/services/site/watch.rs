@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// The framework's kinds that belong to the application's data and not to one cluster.
-const SHARED_KINDS: [&str; 8] = [
+const SHARED_KINDS: [&str; 9] = [
     IMPORTS_KIND,
     COORDINATOR,
     "duractor.lock",
@@ -37,6 +37,7 @@ const SHARED_KINDS: [&str; 8] = [
     "duractor.barrier",
     "duractor.leases",
     "duractor.schedule",
+    "duractor.gate",
     SOURCE_KIND,
 ];
 

@@ -216,7 +216,7 @@ impl Narration {
                 let render = |it: &StoredSchemas| input_json(it, &self.kind, &input);
                 entry.input = shown(&self.schemas, &mut entry.message, render);
             }
-            Reserved::CallFailed { number, attempt } => {
+            Reserved::CallFailed { number, attempt, .. } => {
                 let Some(index) = self.calls.get(&number) else { return };
                 let error = self.visible(attempt.error);
                 let entry = &mut self.entries[*index];

@@ -13,6 +13,7 @@ mod requests;
 mod sources;
 mod split;
 mod trees;
+mod turns;
 mod waiters;
 mod work;
 mod writer;

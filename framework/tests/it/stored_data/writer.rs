@@ -16,7 +16,7 @@ use super::{
         SHARDS, StartWork, TIMEOUT, digest, request_id,
     },
     archive, asks, assert_has_sealed_and_active_files, coordinators, member_dir, pairs, requests,
-    shut_down, sources, trees, until, waiters, work,
+    shut_down, sources, trees, turns, until, waiters, work,
 };
 
 #[tokio::test]
@@ -40,6 +40,7 @@ async fn write_fixture() {
     save(format!("{prefix}-sources.bin"), sources::write).await;
     save(format!("{prefix}-requests.bin"), requests::write).await;
     save(format!("{prefix}-asks.bin"), asks::write).await;
+    save(format!("{prefix}-turns.bin"), turns::write).await;
 }
 
 /// Writes a fixture, unless its file has contents already.
