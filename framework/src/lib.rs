@@ -323,7 +323,7 @@ pub mod __private {
         command_set::Chain,
         read::{MaybeResult, reply_to_read},
     };
-    pub use crate::node::parts::{memory, memory_problem};
+    pub use crate::node::parts::{memory, problems, set_outside_problems};
     pub use crate::runtime::backup_hooks::{
         BackupHooks, BackupReadings, sessions_entity as backup_sessions_entity,
     };

@@ -289,6 +289,7 @@ impl Admin {
             );
         }
         webhook::start(context.clone(), node.clone());
+        spawn(Box::pin(routes::share_problems(context.clone(), node.clone())));
         spawn(Box::pin(sample_machine(context.clone(), node.clone())));
         let (admin, node) = (self.clone(), node.clone());
         spawn(Box::pin(async move {

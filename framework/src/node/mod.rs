@@ -18,6 +18,7 @@ pub(crate) mod events;
 mod export;
 mod lineage;
 pub(crate) mod parts;
+mod problems;
 mod projections;
 mod query;
 mod stamp;

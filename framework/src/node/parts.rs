@@ -29,9 +29,14 @@ pub fn memory(node: &Node) -> Option<Memory> {
     node.shared.memory.measure(&*node.env().offload)
 }
 
-/// Describes the node's shortage of memory, if it rejects commands for that reason.
-pub fn memory_problem(node: &Node) -> Option<String> {
-    node.shared.memory.problem(node.shared.millis(Instant::now()), &*node.env().offload)
+/// Lists the problems that the node knows of at first hand.
+pub fn problems(node: &Node) -> Vec<String> {
+    super::problems::list(&node.shared, node.cluster.as_ref())
+}
+
+/// Sets whether a component beside the node has problems, which degrade the health in events too.
+pub fn set_outside_problems(node: &Node, has_problems: bool) {
+    node.events.has_outside_problems.store(has_problems, SeqCst);
 }
 
 /// How far the node's startup and shutdown have progressed.

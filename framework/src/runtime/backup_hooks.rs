@@ -10,6 +10,9 @@ pub trait BackupHooks: Send + Sync + 'static {
     /// Returns the values for the node's metrics.
     fn readings(&self) -> BackupReadings;
 
+    /// Returns what keeps failing, if this node is the leader.
+    fn problems(&self) -> Vec<String>;
+
     /// Archives the latest writes, within a time limit.
     fn before_shutdown(self: Arc<Self>) -> BoxFuture<'static, ()>;
 

@@ -94,6 +94,11 @@ impl CommandCounters {
         }
     }
 
+    /// Counts a command whose caller on this node gave up before it had a reply or an error.
+    pub(crate) fn ask_dropped(&self) {
+        self.rejections[Rejection::Timeout as usize].fetch_add(1, Relaxed);
+    }
+
     /// Records a command's latency.
     pub(crate) fn took(&self, latency: Duration) {
         self.latency[STRIPE.with(|stripe| *stripe)].record(latency);

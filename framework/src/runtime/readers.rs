@@ -7,7 +7,7 @@ use std::{
 };
 
 use duractor_journal::{
-    EntityId, Member, Position, Seq, ShardId, Timestamp,
+    EntityId, Member, NodeId, Position, Seq, ShardId, Timestamp,
     encryption::KeyUsage,
     follow::{Backlog, Filter},
 };
@@ -15,7 +15,10 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::{sync::Notify, time::Instant};
 
-use crate::{config::ProjectionsSection, support::task::until};
+use crate::{
+    config::{ErasureSection, ProjectionsSection},
+    support::task::until,
+};
 
 /// One registered version of a projection.
 #[derive(Debug, Clone)]
@@ -68,6 +71,9 @@ pub(crate) struct Report {
     pub(crate) reached: Position,
     /// The worker may still need the events after this position, also after a crash.
     pub(crate) needs_after: Position,
+    /// The erasures after this position are applied, but their data is still in the sink's files.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) unflushed_after: Option<Position>,
     pub(crate) is_caught_up: bool,
     pub(crate) is_retired: bool,
     /// Whether events were deleted that the read model may not have received.
@@ -97,6 +103,24 @@ impl Report {
 /// A worker's report, with its projection's name and version, and its shard.
 pub(crate) type NamedReport = (String, u32, ShardId, Report);
 
+/// Why a read model may still have an erased entity. The variants that need an operator come first.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+pub(crate) enum ErasureObstacle {
+    #[error(
+        "node {0} does not respond, and may still have the data; start it, or remove it if it is \
+         permanently lost"
+    )]
+    Silent(NodeId),
+    #[error("the projection {0} is paused; run `duractor projections resume {0}`")]
+    Paused(&'static str),
+    #[error("the projection {0} is failing; see `duractor projections`")]
+    Failing(&'static str),
+    #[error("the projection {0} has not reached an erasure")]
+    Behind(&'static str),
+    #[error("the projection {0} has removed the rows, and waits for the next rewrite of its files")]
+    Unflushed(&'static str),
+}
+
 /// A deletion of events that waits for a projection.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Deferred {
@@ -110,6 +134,7 @@ pub(crate) struct Deferred {
 #[derive(Default)]
 pub(crate) struct Readers {
     setup: OnceLock<(ProjectionsSection, Vec<Reader>)>,
+    erasure: OnceLock<ErasureSection>,
     table: Mutex<Table>,
     deferred: Mutex<BTreeMap<EntityId, Deferred>>,
     /// Notified when a report changes.
@@ -135,6 +160,8 @@ struct Table {
     /// The latest reports of the other members, as far as they have answered. `None` until the
     /// members are known.
     peers: Option<BTreeMap<Member, Option<Vec<NamedReport>>>>,
+    /// The members that did not answer the last time.
+    silent: BTreeSet<Member>,
 }
 
 /// A worker's subscription to [`Readers::announce`]. A `watch` channel would wake the workers in a
@@ -167,6 +194,16 @@ impl Readers {
     pub(crate) fn set_up(&self, settings: ProjectionsSection, mut readers: Vec<Reader>) {
         readers.sort_by_key(|reader| (reader.name, reader.version));
         self.setup.get_or_init(|| (settings, readers));
+    }
+
+    /// Sets the settings that pace both the purges and the read models' rewrites. Only the first call
+    /// has an effect.
+    pub(crate) fn set_erasure_settings(&self, settings: ErasureSection) {
+        self.erasure.get_or_init(|| settings);
+    }
+
+    pub(crate) fn erasure_settings(&self) -> &ErasureSection {
+        self.erasure.get_or_init(ErasureSection::default)
     }
 
     /// Returns the registered versions, ordered by name and version.
@@ -273,66 +310,86 @@ impl Readers {
     /// Stores the current members' answers. A member that did not answer keeps its last one.
     pub(crate) fn set_peers(&self, answers: Vec<(Member, Option<Vec<NamedReport>>)>) {
         let mut table = self.table.lock();
+        table.silent = answers.iter().filter(|it| it.1.is_none()).map(|it| it.0).collect();
         let mut known = table.peers.take().unwrap_or_default();
         let merge =
             |(member, answer): (_, Option<_>)| (member, answer.or(known.remove(&member).flatten()));
         table.peers = Some(answers.into_iter().map(merge).collect());
     }
 
-    /// Returns the projections of a kind with the lowest position that any of their workers for the
-    /// shard has, on any node.
-    fn positions(
+    /// Reads the report of every worker of a kind's projections for a shard, on any node. `read`
+    /// also gets the worker's member, if that did not answer. An unknown worker has the default.
+    fn workers<T>(
         &self,
         kind: &str,
         shard: ShardId,
-        position: fn(&Report) -> Position,
-    ) -> Vec<(&'static str, Position)> {
-        let of = |it: &Report| if it.is_retired { Position::MAX } else { position(it) };
-        let lowest = |reader: &Reader| {
-            let here = self.read(reader, shard, of);
-            if !reader.is_local {
-                return here;
-            }
-            let table = self.table.lock();
-            let Some(peers) = &table.peers else { return Position::ZERO };
-            let there = peers.values().map(|reports| {
-                let Some(reports) = reports else { return Position::ZERO };
-                let key = (reader.name, reader.version, shard);
-                let found = reports.iter().find(|it| (&*it.0, it.1, it.2) == key);
-                // A member that runs the projection may not know of a new shard yet.
-                let runs = || reports.iter().any(|it| (&*it.0, it.1) == (key.0, key.1));
-                found.map_or_else(
-                    || if runs() { Position::ZERO } else { Position::MAX },
-                    |it| of(&it.3),
-                )
-            });
-            there.fold(here, Position::min)
-        };
-        let readers = self.all().iter().filter(|reader| reader.kinds.contains(&kind));
+        read: impl Fn(&Reader, &Report, Option<Member>) -> T,
+    ) -> Vec<T> {
         let only_local = self.only_local.load(std::sync::atomic::Ordering::Relaxed);
-        let readers = readers.filter(|reader| reader.is_local || !only_local);
-        readers.map(|reader| (reader.name, lowest(reader))).collect()
+        let readers = self.all().iter().filter(|reader| reader.kinds.contains(&kind));
+        let (table, unknown) = (self.table.lock(), Report::default());
+        let mut all = Vec::new();
+        for reader in readers.filter(|reader| reader.is_local || !only_local) {
+            let mut add = |report: Option<&Report>, silent| {
+                let running = Some(report.unwrap_or(&unknown)).filter(|it| !it.is_retired);
+                all.extend(running.map(|report| read(reader, report, silent)));
+            };
+            add(table.reports.get(&(reader.name, reader.version, shard)), None);
+            let peers = match &table.peers {
+                _ if !reader.is_local => continue,
+                Some(peers) => peers,
+                None => {
+                    add(None, None);
+                    continue;
+                }
+            };
+            for (member, reports) in peers {
+                let is_its = |it: &&NamedReport| (&*it.0, it.1) == (reader.name, reader.version);
+                let its = || reports.iter().flatten().filter(is_its);
+                // A member that runs the projection may not know of a new shard yet.
+                if reports.is_none() || its().next().is_some() {
+                    let report = its().find(|it| it.2 == shard).map(|it| &it.3);
+                    add(report, table.silent.get(member).copied());
+                }
+            }
+        }
+        all
     }
 
     pub(crate) fn set_only_local(&self, only_local: bool) {
         self.only_local.store(only_local, std::sync::atomic::Ordering::Relaxed);
     }
 
-    /// Returns the projections of a kind that have not reached a position.
-    pub(crate) fn behind(
+    /// Returns why a read model of a kind may still have the entity that was erased at a position.
+    pub(crate) fn erasure_obstacle(
         &self,
         kind: &str,
         shard: ShardId,
         position: Position,
-    ) -> Vec<&'static str> {
-        let all = self.positions(kind, shard, |report| report.reached).into_iter();
-        let mut names: Vec<_> = all.filter(|(_, at)| *at < position).map(|it| it.0).collect();
-        names.dedup();
-        names
+    ) -> Option<ErasureObstacle> {
+        let controls = self.controls().unwrap_or_default();
+        let obstacle = |reader: &Reader, report: &Report, silent: Option<Member>| {
+            let name = reader.name;
+            let is_applied = report.reached >= position;
+            Some(match silent {
+                _ if is_applied && report.unflushed_after.is_none_or(|it| it >= position) => {
+                    return None;
+                }
+                Some(member) => ErasureObstacle::Silent(member.node),
+                None if report.error.is_some() => ErasureObstacle::Failing(name),
+                None if is_applied => ErasureObstacle::Unflushed(name),
+                None if controls.switches(name, reader.version).paused => {
+                    ErasureObstacle::Paused(name)
+                }
+                None => ErasureObstacle::Behind(name),
+            })
+        };
+        self.workers(kind, shard, obstacle).into_iter().flatten().min()
     }
 
     /// Returns the projection that needs the oldest events of a kind, and after which position.
     pub(crate) fn slowest(&self, kind: &str, shard: ShardId) -> Option<(&'static str, Position)> {
-        self.positions(kind, shard, |it| it.needs_after).into_iter().min_by_key(|(_, at)| *at)
+        let needs = self.workers(kind, shard, |reader, it, _| (reader.name, it.needs_after));
+        needs.into_iter().min_by_key(|(_, at)| *at)
     }
 }

@@ -80,7 +80,8 @@ impl Destination {
             let Self { kind, id, deadline, mut admitted, .. } = self;
             return Box::pin(async move {
                 admitted.iter_mut().for_each(Admitted::begin_waiting);
-                receive::<E, C>(wait(offered, &id, deadline).await, admitted, &kind)
+                let waiting = Waiting::begin(&kind, &id);
+                receive::<E, C>(waiting.end(wait(offered, &id, deadline).await), admitted, &kind)
             });
         };
         let encoded = (Schema { name: C::NAME, version }, payload);
@@ -92,7 +93,9 @@ impl Destination {
         }
         Box::pin(async move {
             routed.to.admitted.iter_mut().for_each(Admitted::begin_waiting);
-            receive::<E, C>(routed.run().await, routed.to.admitted.take(), &routed.to.kind)
+            let kind = routed.to.kind.clone();
+            let waiting = Waiting::begin(&kind, &routed.to.id);
+            receive::<E, C>(waiting.end(routed.run().await), routed.to.admitted.take(), &kind)
         })
     }
 
@@ -135,6 +138,29 @@ fn reopen<E: Handle<C>, C: Command>(
     reply: LocalReply,
 ) -> Result<BoxEnvelope, CodecError> {
     Ok(asked::<E, C>(C::decode(version, payload)?, options, reply))
+}
+
+/// A guard that counts a command as failed if its caller stops waiting for it.
+struct Waiting<'a>(Option<&'a EntityRegistry>);
+
+impl<'a> Waiting<'a> {
+    /// The framework drops its own requests when it no longer needs them, so they do not count.
+    fn begin(kind: &'a EntityRegistry, id: &EntityId) -> Self {
+        Self((!is_reserved(id.kind())).then_some(kind))
+    }
+
+    fn end(mut self, received: Result<Received, AskError>) -> Result<Received, AskError> {
+        self.0 = None;
+        received
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        if let Some(kind) = self.0 {
+            kind.shared.counters.ask_dropped();
+        }
+    }
 }
 
 /// A reply with its type erased.

@@ -208,7 +208,7 @@ pub(crate) fn configure_from_environment(services: &mut Services) {
     }
 }
 
-fn archiver(shared: &NodeContext) -> Option<Arc<dyn BackupHooks>> {
+pub(crate) fn archiver(shared: &NodeContext) -> Option<Arc<dyn BackupHooks>> {
     shared.state::<Archiver>().get()?.upgrade()
 }
 

@@ -753,12 +753,12 @@ async fn growing_memory_passivates_entities_and_then_rejects_commands() {
     assert_eq!(active_at(86).await, 300);
     add_to_all().await;
     assert_eq!(active_at(86).await, 300, "memory that is reused does not grow");
-    assert_eq!(duractor::__private::memory_problem(&node), None);
+    assert_eq!(duractor::__private::problems(&node), [""; 0]);
     assert_eq!(active_at(91).await, 225);
     assert_err!(account(&node, "0").ask(Get {}).await, AskError::NodeBusy { .. });
     wait(3_000).await;
     assert_eq!(total(&node, "0").await, 2, "the memory no longer grows");
-    assert!(duractor::__private::memory_problem(&node).is_some(), "rejections come and go");
+    assert_eq!(duractor::__private::problems(&node).len(), 1, "rejections come and go");
     assert_eq!(active_at(99).await, 0);
     wait(2_000).await;
     assert_err!(account(&node, "0").ask(Get {}).await, AskError::NodeBusy { open: 0 });
@@ -776,7 +776,7 @@ async fn growing_memory_passivates_entities_and_then_rejects_commands() {
     wait(60_000).await;
     add_to_all().await;
     assert_eq!(active_at(50).await, 400);
-    assert_eq!(duractor::__private::memory_problem(&node), None);
+    assert_eq!(duractor::__private::problems(&node), [""; 0]);
     finish(node).await;
 }
 

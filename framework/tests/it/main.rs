@@ -34,6 +34,7 @@ mod exactly_once;
 mod export;
 mod failing_work;
 mod golden_names;
+mod health;
 mod invoice;
 mod leader;
 mod lifecycle;

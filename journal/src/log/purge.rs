@@ -87,6 +87,7 @@ impl LogPurger {
         // Without a spare segment, the roll would stall all commits while one is zero-filled.
         shared.wait_for_segment().await;
         // The new segment begins with markers that cover everything applied so far.
+        shared.purge.lock().ends_segment = true;
         let (done, rolled) = oneshot::channel();
         let stopped = || shared.stop_error();
         self.queue.upgrade().ok_or_else(stopped)?.send(Task::Roll(done)).map_err(|_| stopped())?;

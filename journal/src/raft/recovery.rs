@@ -161,8 +161,8 @@ pub(super) fn two_histories(leader: Member) -> String {
     format!(
         "the shard has two histories: node {leader} leads it without writes that this node may have \
          acknowledged, as after a start from an old copy or after skip-absent-voters. This node keeps \
-         its own and takes no part. Force a new cluster from this directory to keep them, or empty it \
-         to follow node {leader}"
+         its own and takes no part. Copy this directory first. Force a new cluster from it to keep \
+         them, or empty it to follow node {leader}"
     )
 }
 

@@ -56,7 +56,7 @@ pub struct PerNode<T> {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 pub struct Problem {
-    /// The node that reports the problem, or that did not reply.
+    /// The node that has the problem, or that did not reply.
     pub node: u32,
     /// The description.
     pub message: String,

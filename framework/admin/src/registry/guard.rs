@@ -217,15 +217,18 @@ async fn read_within(
 fn split_reason(body: &[u8]) -> Result<(String, String), ApiError> {
     let mut fields: Map<String, Value> = parse(body)?;
     let is_valid = |reason: &str| {
-        reason.chars().count() <= MAX_REASON_CHARS && !reason.contains(char::is_control)
+        let is_blank = !reason.is_empty() && reason.trim().is_empty();
+        reason.chars().count() <= MAX_REASON_CHARS
+            && !reason.contains(char::is_control)
+            && !is_blank
     };
     let reason = match fields.remove("reason") {
         None => String::new(),
         Some(Value::String(reason)) if is_valid(&reason) => reason,
         Some(_) => {
             return Err(ErrorCode::InvalidRequest.because(format!(
-                "the reason must be text of at most {MAX_REASON_CHARS} characters, without line \
-                 breaks or control characters"
+                "the reason must be text of at most {MAX_REASON_CHARS} characters that is not \
+                 only spaces, and has no line breaks or control characters"
             )));
         }
     };

@@ -34,14 +34,16 @@ async fn reload_keys(
 }
 
 /// Returns the node's problems with encryption.
-pub(super) fn problems(context: &Shared, node: &Node) -> Vec<String> {
-    let mut problems = node.encryption_status().problems;
-    if node.keyring().is_none() && context.policy().config.encryption.is_enabled() {
-        let what = "encryption is configured, but the application started the node without it; \
-                    pass the configuration to NodeBuilder::storage";
-        problems.push(what.to_owned());
-    }
-    problems
+fn problems(context: &Shared, node: &Node) -> Vec<String> {
+    node.encryption_status().problems.into_iter().chain(unused(context, node)).collect()
+}
+
+/// Describes a configuration of encryption that the node does not use.
+pub(super) fn unused(context: &Shared, node: &Node) -> Option<String> {
+    let what = "encryption is configured, but the application started the node without it; pass \
+                the configuration to NodeBuilder::storage";
+    let is_enabled = context.policy().config.encryption.is_enabled();
+    (is_enabled && node.keyring().is_none()).then(|| what.to_owned())
 }
 
 #[derive(Clone, Serialize, Deserialize)]

@@ -26,6 +26,7 @@ mod tier;
 
 pub(crate) use meta::Document;
 pub(crate) use probes::readiness;
+pub(crate) use status::share_problems;
 
 use crate::registry::Registry;
 

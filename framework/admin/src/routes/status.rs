@@ -1,6 +1,6 @@
 //! The cluster's status, assembled from every node's own view, and its history.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use duractor::{
     cluster::{self, BalanceStatus, Cluster, DrainMode, Member, NotReady, moves::MovePhase},
@@ -9,10 +9,10 @@ use duractor::{
 };
 use duractor_journal::{GroupStatus, ReplicaStats, Role};
 use futures_util::future::join;
+use tokio::time::timeout;
 
 use super::{
     directory::directory_state,
-    entities::{failing_work_problem, quarantine_problem},
     lineage::lineage_status,
     node_of,
     probes::{is_disk_full, node_readiness, readiness},
@@ -26,6 +26,10 @@ use crate::{
     build_info::{COMMIT, VERSION},
     routes::prelude::*,
 };
+
+const NOT_READY: &str = "not ready";
+/// How often the node is told whether the admin API knows of problems.
+const PROBLEM_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) fn register(registry: &mut Registry) {
     registry.add(Access::Viewer, routes!(status));
@@ -133,11 +137,8 @@ impl Answer for GetView {
         let journal = node.journal();
         let me = context.me();
         let all = (0..journal.shards()).map(ShardId);
-        let mut problems: Vec<_> =
-            node.check_running().err().iter().map(|e| e.to_string()).collect();
         let shards = match node.cluster() {
             Some(cluster) => {
-                problems.extend(cluster.status().problems);
                 let stats = journal.stats().unwrap_or_default().replicas;
                 let groups = all.map(|shard| cluster.groups().group(shard));
                 groups
@@ -146,11 +147,6 @@ impl Answer for GetView {
                     .collect()
             }
             None => {
-                let full = journal.shortage(ShardId(0)).filter(|it| it.is_disk_full());
-                problems.extend(full.map(|shortage| shortage.error.to_string()));
-
-                let damage = journal.scrub_status().into_iter().flat_map(|it| it.unrepaired);
-                problems.extend(damage.map(|damage| format!("the scrub found damage: {damage}")));
                 let leader = node.check_running().is_ok().then_some(me);
                 let alone = |shard| {
                     let mut group = GroupStatus::outside(shard);
@@ -160,30 +156,16 @@ impl Answer for GetView {
                 all.map(alone).collect()
             }
         };
-        let is_explained = problems.iter().any(|problem| problem.starts_with("not ready"));
-        if let (Err(reason), Ok(()), false) =
-            (node_readiness(&context, &node), node.check_running(), is_explained)
-        {
-            problems.push(format!("not ready: {reason}"));
-        }
+        let mut problems = Vec::from_iter(node.check_running().err().map(|it| it.to_string()));
+        problems.extend(duractor::__private::problems(&node));
         let disk = disk_state(&context, &node).await;
-        if disk == Some(DiskState::Low) {
-            problems.push("the disk is almost full; enlarge it or free some space".to_owned());
-        }
-        problems.extend(duractor::__private::memory_problem(&node));
-        problems.extend(journal.tier().into_iter().flat_map(|tier| tier.status().problems));
-        let of_backups = context.backup.get().into_iter().flat_map(|it| it.local_problems());
-        problems.extend(of_backups.map(|problem| format!("backups: {problem}")));
-        problems.extend(super::encryption::problems(&context, &node));
-        problems.extend(context.policy().problems.iter().cloned());
-        problems.extend(quarantine_problem(&node));
-        problems.extend(failing_work_problem(&node));
-        let projections = node.projections().local_problems().into_iter();
-        problems.extend(projections.map(|problem| problem + "; see `duractor projections`"));
-        let sources = node.sources().local_problems().into_iter();
-        problems.extend(sources.map(|problem| problem + "; see `duractor sources`"));
-        if let overdue @ 1.. = node.local_overdue_erasures() {
-            problems.push(format!("erasures are overdue: {overdue}; see `duractor erasures`"));
+        for problem in own_problems(&context, &node, disk) {
+            // The cluster gives a more precise reason.
+            let is_repeated =
+                |known: &String| [known, &problem].iter().all(|it| it.starts_with(NOT_READY));
+            if !problems.iter().any(is_repeated) {
+                problems.push(problem);
+            }
         }
         View {
             node: me.node.0,
@@ -195,6 +177,29 @@ impl Answer for GetView {
             duractor: VERSION.to_owned(),
             commit: COMMIT.map(str::to_owned),
             directory: directory_state(&node),
+        }
+    }
+}
+
+/// Returns the problems that the node does not know of, because only the admin API checks them.
+fn own_problems(context: &Shared, node: &Node, disk: Option<DiskState>) -> Vec<String> {
+    let unready = node_readiness(context, node).err().filter(|_| node.check_running().is_ok());
+    let mut problems = Vec::from_iter(unready.map(|reason| format!("{NOT_READY}: {reason}")));
+    if disk == Some(DiskState::Low) {
+        problems.push("the disk is almost full; enlarge it or free some space".to_owned());
+    }
+    problems.extend(super::encryption::unused(context, node));
+    problems.extend(context.policy().problems.iter().cloned());
+    problems
+}
+
+/// Keeps the health in the node's events in line with the status, until the node stops.
+pub(crate) async fn share_problems(context: Shared, node: Node) {
+    loop {
+        let problems = own_problems(&context, &node, disk_state(&context, &node).await);
+        duractor::__private::set_outside_problems(&node, !problems.is_empty());
+        if timeout(PROBLEM_INTERVAL, node.stopping()).await.is_ok() {
+            return;
         }
     }
 }
@@ -328,18 +333,29 @@ fn merge_shards(count: u16, views: &[View]) -> Vec<ShardStatus> {
         .collect()
 }
 
-/// Lists each problem once, although several nodes may report it.
+/// Lists each problem under the node that it is about. A problem with another node begins with that
+/// node, and is listed once with all the nodes that report it.
 fn merge_problems(views: &[View]) -> Vec<Problem> {
-    let mut problems = Vec::<Problem>::new();
-    for View { node, problems: reported, .. } in views {
-        for message in reported {
-            let is_about_other = message.starts_with("node ");
-            if !is_about_other || problems.iter().all(|known| known.message != *message) {
-                problems.push(Problem { node: *node, message: message.clone() });
+    let mut merged = Vec::<(u32, &str, Vec<u32>)>::new();
+    for View { node: reporter, problems, .. } in views {
+        for message in problems {
+            let subject = message.strip_prefix("node ").and_then(|it| it.split_once(": "));
+            let node = subject.and_then(|(member, _)| node_of(member)).unwrap_or(*reporter);
+            match merged.iter_mut().find(|it| (it.0, it.1) == (node, message)) {
+                Some((.., reporters)) => reporters.push(*reporter),
+                None => merged.push((node, message, vec![*reporter])),
             }
         }
     }
-    problems
+    let problem = |(node, message, reporters): (u32, &str, Vec<u32>)| {
+        let others = reporters.iter().filter(|it| **it != node).map(|it| format!("node {it}"));
+        let message = match &*Vec::from_iter(others).join(", ") {
+            "" => message.to_owned(),
+            others => format!("{message} (reported by {others})"),
+        };
+        Problem { node, message }
+    };
+    merged.into_iter().map(problem).collect()
 }
 
 fn member_status(member: &cluster::status::MemberStatus) -> NodeStatus {

@@ -123,7 +123,8 @@ async fn limits_name_their_setting() {
     }
     let reply = served.get_as(Some(ROOT), "/api/v1/audit?limit=6").await;
     assert_eq!(message(&reply.body), "limit=6: expected 1 to 5 (admin.max_page)");
-    for body in [json!([]), json!({ "reason": "a\u{1b}[2J" }), json!({ "raeson": "typo" })] {
+    let reasons = ["a\u{1b}[2J", "  ", "\u{a0}"].map(|reason| json!({ "reason": reason }));
+    for body in reasons.into_iter().chain([json!([]), json!({ "raeson": "typo" })]) {
         let reply = served.post("/api/v1/cluster/scrub", body).await;
         assert_eq!(reply.body["code"], "invalid-request");
     }

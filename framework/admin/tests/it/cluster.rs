@@ -54,7 +54,10 @@ async fn any_node_reports_on_and_changes_the_whole_cluster() {
     let is_alone = |it: &Value| column(&it["nodes"], "up") == json!([true, false, false, false]);
     let status = nodes[0].until(STATUS, |it| it["health"] == "unavailable" && is_alone(it)).await;
     assert_eq!(status["failures_survived"], 0);
-    assert!(status["problems"].to_string().contains("node 3.1: unreachable"), "{status}");
+    let is_outage = |it: &&Value| it["message"].to_string().contains("node 3.1: unreachable");
+    let outage = status["problems"].as_array().unwrap().iter().find(is_outage).unwrap();
+    assert_eq!(outage["node"], 3, "{status}");
+    assert!(outage["message"].as_str().unwrap().ends_with("(reported by node 1)"), "{status}");
     let versions = nodes[0].get("/api/v1/cluster/versions").await;
     assert_eq!(column(&versions["unreachable"], "node"), json!([2, 3, 4]));
     shut_down(nodes).await;

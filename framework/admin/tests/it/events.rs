@@ -96,16 +96,16 @@ async fn standalone_node_streams_resumes_and_ends() {
     assert!(!first.to_string().contains("confidential"), "{first}");
     let entity = EntityId::new("notes", "<b>").unwrap();
     assert_eq!(typed.recv().await.unwrap().kind, NodeEventKind::EntityQuarantined { entity });
+    let degraded = stream.next().await.unwrap();
+    assert_eq!(degraded["health"], "degraded");
 
     journal.set_full(true);
-    let full = stream.next().await.unwrap();
-    assert_eq!(full["type"], "disk-full");
-    assert_eq!(stream.next().await.unwrap()["health"], "degraded");
+    assert_eq!(stream.next().await.unwrap()["type"], "disk-full");
     journal.set_full(false);
     assert_eq!(stream.next().await.unwrap()["type"], "disk-recovered");
 
     let mut resumed = Stream::open(&served, ROOT, first["id"].as_str()).await.unwrap();
-    assert_eq!(resumed.next().await.unwrap(), full);
+    assert_eq!(resumed.next().await.unwrap(), degraded);
     let mut foreign = Stream::open(&served, ROOT, Some("2-1-1")).await.unwrap();
     assert_eq!(foreign.next().await.unwrap()["type"], "missed");
     let invalid = Stream::open(&served, ROOT, Some("latest")).await.err();
@@ -114,6 +114,31 @@ async fn standalone_node_streams_resumes_and_ends() {
     served.node.shutdown().await;
     while stream.next().await.is_some() {}
     while timeout(PATIENCE, typed.recv()).await.unwrap().is_some() {}
+}
+
+#[tokio::test]
+async fn health_follows_the_problems_of_backups_and_of_the_admin_api() {
+    let dir = tempfile::tempdir().unwrap();
+    let (share, away) = (dir.path().join("share"), dir.path().join("away"));
+    let url = format!("file://{}", share.display());
+    let served = open(dir, &[("backup.url", &url)], |builder| builder).await;
+    let backup = served.admin.backup().unwrap();
+    backup.create().await.unwrap();
+    let mut stream = Stream::open(&served, ROOT, None).await.unwrap();
+
+    std::fs::rename(&share, &away).unwrap();
+    backup.request_full(None).await.unwrap();
+    assert_eq!(stream.next().await.unwrap()["health"], "degraded");
+    let problems = served.get(STATUS).await["problems"].to_string();
+    assert!(problems.contains("may not be mounted"), "{problems}");
+    assert!(!problems.contains("cannot be restored") && !share.exists(), "{problems}");
+    std::fs::rename(&away, &share).unwrap();
+    assert_eq!(stream.next().await.unwrap()["health"], "healthy");
+    backup.create().await.unwrap();
+
+    std::fs::write(served.dir.path().join("users.toml"), "not TOML").unwrap();
+    assert_eq!(stream.next().await.unwrap()["health"], "degraded");
+    served.node.shutdown().await;
 }
 
 #[tokio::test]

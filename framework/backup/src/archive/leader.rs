@@ -173,7 +173,10 @@ async fn write_location(
 async fn without_catalog(context: &Context, loss: BackupError) -> Result<Latest, BackupError> {
     let highest = context.location.newest_after(0).await?.last().copied().unwrap_or(0);
     if highest > 0 && !context.state().take_over {
-        let reason = format!("{loss}; run `duractor backup take-over` to discard these backups");
+        let reason = format!(
+            "{loss}; put the object back, set backup.url to another location, or run `duractor \
+             backup take-over` to discard these backups"
+        );
         return Err(BackupError::InUse { reason });
     }
     Ok(Latest { manifest: None, head: Head::default(), highest, loss: Some(loss) })

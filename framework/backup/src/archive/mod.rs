@@ -275,6 +275,10 @@ impl BackupHooks for Backup {
         }
     }
 
+    fn problems(&self) -> Vec<String> {
+        self.local_problems()
+    }
+
     fn before_shutdown(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let is_working = {

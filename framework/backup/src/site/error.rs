@@ -51,10 +51,18 @@ pub(super) fn diverged() -> SiteError {
     )
 }
 
+/// Replaces [`diverged`] if the source is a standby, because the primary then still has the data.
+pub(super) fn source_rebuilt(source: &str, primary: &str) -> SiteError {
+    rejected(format!(
+        "the standby {source} was replaced or rolled back, and lacks data that this site has \
+         received; run `duractor site follow {primary}`, which keeps this site's data"
+    ))
+}
+
 pub(super) fn unrelated(site: &str) -> SiteError {
     rejected(format!(
-        "the data of {site} is unrelated to this site's; one of them must start empty and with \
-         site.follow"
+        "the data of {site} is unrelated to this site's; correct its entry in site.peers, or start \
+         one of the two with empty data and site.follow"
     ))
 }
 

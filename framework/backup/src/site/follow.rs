@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::{
     context::{Context, LONG, MAX_BYTES, term_of},
-    error::{Result, diverged, rejected, unavailable},
+    error::{Result, diverged, rejected, source_rebuilt, unavailable},
     from_backups,
     history::Cut,
     inbox::Inbox,
@@ -61,9 +61,14 @@ pub(super) async fn step(context: &Context) -> Result<bool> {
     if context.record()?.0 != version || inbox.progress.feed != before {
         return Ok(true);
     }
-    if is_diverged(&fetched) && !before.has_diverged && record.source == term_of(&record)?.site {
-        inbox.progress.feed.has_diverged = true;
-        inbox.save().await?;
+    if is_diverged(&fetched) {
+        let primary = &term_of(&record)?.site;
+        if record.source != *primary {
+            return Err(source_rebuilt(&record.source, primary));
+        } else if !before.has_diverged {
+            inbox.progress.feed.has_diverged = true;
+            inbox.save().await?;
+        }
     }
     let (frame, has_more) = fetched?;
     let bytes = frame.data.bytes.len();

@@ -46,7 +46,8 @@ fn candidate(context: &Context, inbox: &Inbox<'_>) -> Result<Option<(Seq, Arc<Si
         SiteRole::Standby => Err(rejected("the standby's first copy is not complete")),
         SiteRole::Paused => Err(unavailable("a switchover to another site is in progress")),
         _ => Err(rejected(
-            "a fenced site cannot be promoted; start it again with empty data and site.follow",
+            "a fenced site cannot be promoted; if it was a primary, save its last writes with \
+             `duractor export --divergent`, and then start it with empty data and site.follow",
         )),
     }
 }

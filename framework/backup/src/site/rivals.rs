@@ -88,13 +88,14 @@ pub(super) fn choose_source<'a>(
     match heard.iter().find(|(_, it)| it.is_primary()) {
         Some(primary) if is_empty => Ok(Some(primary)),
         Some((site, it)) if !history::is_related(first, &it.history) => Err(rejected(format!(
-            "the site {site} is already a primary, with other data; start one of the two with \
-             empty data and site.follow"
+            "the site {site} is already a primary, with other data; correct its entry in \
+             site.peers, or start one of the two with empty data and site.follow"
         ))),
         _ => match heard.iter().find(|(_, it)| is_empty && has_data(it)) {
             Some((site, _)) => Err(rejected(format!(
-                "this cluster is empty, but the site {site} has data; run `duractor site promote` \
-                 on a standby, set site.follow, or restore this site from a backup"
+                "this cluster is empty, but the site {site} has data; check that this site's \
+                 volumes are mounted, or set site.follow. If the primary's data is lost, run \
+                 `duractor site promote` on a standby, or restore this site from a backup"
             ))),
             None => Ok(None),
         },

@@ -7,8 +7,9 @@
 //! killed process left would keep its data and keys forever. This store lists and deletes them like
 //! objects.
 //!
-//! A share that is unmounted leaves an empty directory on the local disk. Every request fails until
-//! it is mounted again, so that the store is not taken for one that was emptied.
+//! A share that is unmounted leaves an empty directory on the local disk, and a directory that is
+//! moved away leaves none. Every request fails until it is back, so that its objects are not taken
+//! for lost, and nothing is written in its place.
 
 use std::{
     collections::BTreeSet,
@@ -18,7 +19,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc,
-        atomic::{AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
 };
 
@@ -42,8 +43,41 @@ pub(super) struct Directory {
     objects: Objects,
     root: PathBuf,
     env: Env,
+    presence: Arc<Presence>,
+}
+
+/// What the store has seen of its root, by which it notices that the root is away.
+#[derive(Default)]
+struct Presence {
     /// The greatest [`mount_depth`] that the root has had.
-    mount_depth: Arc<AtomicUsize>,
+    mount_depth: AtomicUsize,
+    /// Whether the root has been a backup location.
+    had_head: AtomicBool,
+}
+
+impl Presence {
+    /// Fails if the root is no longer on the file system that it was on, or its backups are gone.
+    fn check(&self, root: &Path) -> io::Result<()> {
+        let depth = mount_depth(root)?;
+        let expected = self.mount_depth.fetch_max(depth, Relaxed);
+        if depth < expected {
+            let mount_point: PathBuf = root.components().take(expected).collect();
+            return Err(io::Error::other(format!(
+                "{} is no longer mounted",
+                mount_point.display()
+            )));
+        }
+        let has = |name| root.join(name).try_exists();
+        let has_head = has(names::HEAD)?;
+        if self.had_head.fetch_or(has_head, Relaxed) && !has_head && !has(names::MANIFESTS)? {
+            return Err(io::Error::other(format!(
+                "{} is missing or empty, so it may not be mounted; mount it or move it back, or run \
+                 `duractor backup init` to begin new backups there",
+                root.display()
+            )));
+        }
+        Ok(())
+    }
 }
 
 /// Returns the number of components in the path at which the file system of `root` begins. Unlike
@@ -85,8 +119,11 @@ fn find(root: &Path, dir: &str, found: &mut Vec<String>) -> io::Result<()> {
     Ok(())
 }
 
-/// Creates the first unused temporary file for `path`, and any missing directory.
-fn create_temporary(dir: &Path, path: &Path) -> io::Result<(PathBuf, Arc<dyn DiskFile>)> {
+/// Creates the first unused temporary file for `path`, and any missing directory if `check` succeeds.
+fn create_temporary(
+    (dir, path): (&Path, &Path),
+    check: impl Fn() -> io::Result<()>,
+) -> io::Result<(PathBuf, Arc<dyn DiskFile>)> {
     let (mut number, mut has_dir) = (1, false);
     loop {
         let mut temporary = path.to_owned();
@@ -94,6 +131,7 @@ fn create_temporary(dir: &Path, path: &Path) -> io::Result<(PathBuf, Arc<dyn Dis
         match StdDisk.create(&temporary) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => number += 1,
             Err(error) if error.kind() == ErrorKind::NotFound && !has_dir => {
+                check()?;
                 create_dir_durably(&StdDisk, dir)?;
                 has_dir = true;
             }
@@ -122,9 +160,14 @@ fn link(temporary: &Path, path: &Path) -> io::Result<bool> {
 }
 
 /// Writes a file atomically and durably. Returns whether it was published.
-fn write(path: &Path, contents: &[u8], publish: Publish) -> io::Result<bool> {
+fn write(
+    path: &Path,
+    contents: &[u8],
+    check: impl Fn() -> io::Result<()>,
+    publish: Publish,
+) -> io::Result<bool> {
     let dir = path.parent().ok_or(ErrorKind::InvalidInput)?;
-    let (temporary, file) = create_temporary(dir, path)?;
+    let (temporary, file) = create_temporary((dir, path), check)?;
     let written = file.write_at(0, contents).and_then(|()| file.sync_data());
     // Some FUSE mounts upload a file only when it is closed.
     drop(file);
@@ -158,21 +201,12 @@ fn remove(path: &Path) -> io::Result<()> {
 
 impl Directory {
     pub(super) fn new(objects: Objects, root: PathBuf, env: Env) -> Self {
-        Self { objects, root, env, mount_depth: Arc::default() }
+        Self { objects, root, env, presence: Arc::default() }
     }
 
-    /// Fails if the root is no longer on the file system that it was on.
     fn check_mounted(&self) -> StoreFuture<'static, ()> {
-        let greatest = self.mount_depth.clone();
-        self.blocking(move |root| {
-            let depth = mount_depth(root)?;
-            let expected = greatest.fetch_max(depth, Relaxed);
-            if depth >= expected {
-                return Ok(());
-            }
-            let mount_point: PathBuf = root.components().take(expected).collect();
-            Err(io::Error::other(format!("{} is no longer mounted", mount_point.display())))
-        })
+        let presence = self.presence.clone();
+        self.blocking(move |root| presence.check(root))
     }
 
     /// Runs a request. Its result counts only if the share was mounted before and after it.
@@ -187,9 +221,10 @@ impl Directory {
 
     fn upload(&self, name: &str, contents: Bytes, publish: Publish) -> StoreFuture<'static, bool> {
         let (name, limit) = (object_store::path::Path::from(name), time_limit(contents.len()));
+        let presence = self.presence.clone();
         let written = self.blocking(move |root| {
             let path = root.join(name.as_ref());
-            write(&path, &contents, publish).map_err(|error| {
+            write(&path, &contents, || presence.check(root), publish).map_err(|error| {
                 io::Error::other(format!("cannot write {}: {error}", path.display()))
             })
         });

@@ -56,6 +56,38 @@ async fn emptied_location_gets_a_new_backup() {
 }
 
 #[tokio::test]
+async fn directory_that_is_away_is_an_outage_and_not_damage() {
+    let outage = async |leaves_directory: bool| {
+        let site = Site::new();
+        let (share, away) = (site.path("share"), site.path("away"));
+        let url = format!("file://{}", share.display());
+        let location = Location::open(&url, None, Env::production()).unwrap();
+        let node = site.node("source").await;
+        let backup = Backup::start(&node, location.clone(), &site.settings);
+        backup.create().await.unwrap();
+
+        fs::rename(&share, &away).unwrap();
+        if leaves_directory {
+            fs::create_dir(&share).unwrap();
+        }
+        let problems = async || {
+            note::<KEPT>(&node, "a", "more").await;
+            let problems = backup.status().await.unwrap().problems.concat();
+            assert!(!problems.contains("cannot be restored"), "{problems}");
+            problems
+        };
+        eventually(async || problems().await.contains("may not be mounted")).await;
+        assert_eq!(fs::read_dir(&share).ok().map(Iterator::count), leaves_directory.then_some(0));
+        fs::rename(&away, &share).unwrap();
+        eventually(async || problems().await.is_empty()).await;
+        backup.flush().await.unwrap();
+        node.shutdown().await;
+        assert!(location.verify().run().await.unwrap().problems.is_empty());
+    };
+    futures_util::future::join_all([false, true].map(outage)).await;
+}
+
+#[tokio::test]
 async fn store_without_conditional_writes_is_reported() {
     let site = Site::new();
     site.link.lock().unwrap().ignores_conditions = true;

@@ -321,11 +321,17 @@ fn health(status: &Status, nodes: &[NodeDiagnostics]) -> Vec<Finding> {
     });
     let failed = nodes.iter().flat_map(|it| it.errors.iter().map(|error| (it.node, error)));
     let reported = status.problems.iter().map(|it| (it.node, &it.message));
-    // The check of the backups reports theirs.
-    let reported = reported.filter(|(_, message)| !message.starts_with("backups: "));
+    // The checks of the backups and of pending work report these.
+    let is_checked =
+        |message: &str| ["backups: ", "a call to "].iter().any(|it| message.starts_with(it));
+    let reported = reported.filter(|(_, message)| !is_checked(message));
     let others = failed.chain(reported).map(|(node, message)| {
         let remedy = "fix the findings above first; otherwise read that node's log";
-        Check::Health.found(Warning, node, format!("node {node} reports: {message}"), remedy)
+        let message = match message.starts_with("node ") {
+            true => message.clone(),
+            false => format!("node {node} reports: {message}"),
+        };
+        Check::Health.found(Warning, node, message, remedy)
     });
     let is_silent = |node: &&NodeStatus| status.problems.iter().all(|it| it.node != node.node);
     let unready = status.nodes.iter().filter(|it| it.ready == Some(false)).filter(is_silent);

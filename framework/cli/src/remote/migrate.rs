@@ -45,7 +45,10 @@ impl Remote<'_> {
             let reply =
                 self.client.post(Route::api("site/verification/cancel"), flags.why.body()).await?;
             reply.print(self.out, |out, _: &SiteStatus| {
-                out.line(format!("{source} stays the primary. Stop this cluster and delete its data, or keep it as a standby."));
+                out.line(format!(
+                    "{source} stays the primary. Keep this cluster as a standby, or stop it and \
+                     delete its data."
+                ));
             });
             return Ok(());
         }

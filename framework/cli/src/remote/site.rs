@@ -113,7 +113,11 @@ fn show_status(out: &Output, status: &SiteStatus) {
         out.line(format!("Other site {}: {role}{}", peer.name, merged.unwrap_or_default()));
     }
     if status.role == SiteRole::Fenced {
-        out.line("Problem: this site cannot follow the primary; start it again with empty data and site.follow");
+        out.line(
+            "Problem: this site cannot follow the primary; if it was a primary, save its last \
+             writes with `duractor export --divergent`, and then start it with empty data and \
+             site.follow",
+        );
     }
     status.problems.iter().for_each(|problem| out.line(format!("Problem: {problem}")));
 }

@@ -180,5 +180,5 @@ fn show_shards(out: &Output, shards: &[ShardStatus]) {
 
 fn show_problems(out: &Output, problems: &[Problem]) {
     let rows = problems.iter().map(|it| row![format!("node {}", it.node), it.message]);
-    out.table(["REPORTED BY", "PROBLEM"], rows, "No problems.");
+    out.table(["NODE", "PROBLEM"], rows, "No problems.");
 }

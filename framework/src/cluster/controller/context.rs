@@ -813,7 +813,8 @@ impl ClusterContext {
         let what = match rejection {
             RejectReason::OtherCluster { .. } if self.supersedes(by) => format!(
                 "node {} has the data from before this cluster was restored or forced; stop it, \
-                 and start it with an empty data directory",
+                 copy its data directory if you need that data, and start it with an empty data \
+                 directory",
                 by.node
             ),
             _ => rejection.to_string(),

@@ -3,7 +3,10 @@
 use std::{
     collections::BTreeMap,
     future::ready,
-    sync::{Arc, Once},
+    sync::{
+        Arc, Once,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
     time::Duration,
 };
 
@@ -17,7 +20,11 @@ use super::{
     observer::{Observer, Round},
     report::{Cursor, GetReport, Replica, Report},
 };
-use crate::{cluster::Cluster, node::parts::Lifecycle, runtime::node_context::NodeContext};
+use crate::{
+    cluster::Cluster,
+    node::{parts::Lifecycle, problems},
+    runtime::node_context::NodeContext,
+};
 
 /// The pause between rounds.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -34,6 +41,8 @@ pub(crate) struct EventSource {
     lifecycle: Arc<Lifecycle>,
     feed: Arc<Feed>,
     started: Once,
+    /// Whether a component beside the node, such as the admin API, has problems.
+    pub(in crate::node) has_outside_problems: AtomicBool,
 }
 
 impl EventSource {
@@ -45,7 +54,9 @@ impl EventSource {
     ) -> Arc<Self> {
         let me = cluster.as_ref().map_or(NodeId(1), |cluster| cluster.me().node);
         let feed = Arc::new(Feed::new(me, shared.env.clock.clone()));
-        let source = Arc::new(Self { shared, cluster, lifecycle, feed, started: Once::new() });
+        let (started, has_outside_problems) = (Once::new(), AtomicBool::new(false));
+        let source =
+            Arc::new(Self { shared, cluster, lifecycle, feed, started, has_outside_problems });
         if let Some(cluster) = &source.cluster {
             let source = Arc::downgrade(&source);
             cluster.answer(move |query: GetReport| {
@@ -130,10 +141,8 @@ impl EventSource {
         let is_open = self.shared.check_open().is_ok();
         let disk_full =
             journal.shortage(ShardId(0)).as_ref().is_some_and(Backpressure::is_disk_full);
-        let has_problems = match &self.cluster {
-            Some(cluster) => !cluster.status().problems.is_empty(),
-            None => journal.scrub_status().is_some_and(|scrub| !scrub.unrepaired.is_empty()),
-        };
+        let has_problems = self.has_outside_problems.load(SeqCst)
+            || !problems::list(&self.shared, self.cluster.as_ref()).is_empty();
         let shards = (0..journal.shards()).filter_map(|it| self.replica(ShardId(it), is_open));
         let shards = shards.collect();
         // A stopping node no longer observes anything, so others must take its groups over.

@@ -62,6 +62,7 @@ use crate::{
         actor::work::CallHooks,
         error::NodeError,
         inbound::RateLimit,
+        node_context::NodeContext,
         service::{Declarations, Service, Starting, Startup},
         supervisor::{Root, keep},
     },
@@ -72,6 +73,12 @@ use crate::{
 /// A node's activities, by name.
 #[derive(Clone, Default)]
 struct Runners(BTreeMap<&'static str, Arc<Runner>>);
+
+/// Returns the activities of which a call keeps failing on this node.
+pub(crate) fn stuck(shared: &NodeContext) -> impl Iterator<Item = &'static str> {
+    let runners = shared.state::<Runners>().0.iter();
+    runners.filter(|(_, runner)| runner.is_stuck(shared)).map(|(name, _)| *name)
+}
 
 #[derive(Default)]
 pub(crate) struct ActivityService {
@@ -112,7 +119,7 @@ impl Service for ActivityService {
         });
         node.metrics.push(|out, shared| {
             for (name, runner) in &shared.state::<Runners>().0 {
-                out.with("activity", name, |out| runner.collect(out, shared.env.clock.now()));
+                out.with("activity", name, |out| runner.collect(out, shared));
             }
         });
     }

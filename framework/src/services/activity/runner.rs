@@ -9,9 +9,9 @@ use std::{
     time::Duration,
 };
 
-use duractor_journal::Timestamp;
+use duractor_journal::{ShardId, Timestamp};
 use futures_util::{FutureExt, future::BoxFuture};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::Notify, time::sleep};
 
 use super::{
@@ -27,7 +27,7 @@ use crate::{
     entity::{
         activity_result::{ActivityFailure, RawResult},
         erased_effect::panic_text,
-        system_state::{Call, activities::PendingCall},
+        system_state::Call,
     },
     runtime::{
         actor::work::CallWork,
@@ -40,6 +40,9 @@ use crate::{
 
 /// The interval at which parked entities are woken.
 const WAKE_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A call needs an operator once it is this old, and has failed this often.
+const STUCK_AFTER: (Duration, u32) = (Duration::from_secs(60), 3);
 
 type Attempted = Result<RawResult, ActivityError>;
 type Function = dyn Fn(&Call, Attempt) -> BoxFuture<'static, Attempted> + Send + Sync;
@@ -54,8 +57,18 @@ pub(super) struct Runner {
     has_parked: Notify,
     attempts: AtomicU64,
     failures: AtomicU64,
-    /// When the oldest failing call was made, and the time by which it will have failed again.
-    oldest_failing: Mutex<Option<(Timestamp, Timestamp)>>,
+    oldest_failing: Mutex<Option<Failing>>,
+}
+
+/// A call whose last attempt has failed.
+#[derive(Clone, Copy)]
+struct Failing {
+    shard: ShardId,
+    /// When the call was made.
+    since: Timestamp,
+    failures: u32,
+    /// The time by which it will have failed again.
+    until: Timestamp,
 }
 
 /// A guard for a call's place in the queue, and then for its turn.
@@ -176,22 +189,40 @@ impl Runner {
         result
     }
 
-    /// Records that a call will be retried at that time, or has ended.
-    pub(super) fn note(&self, call: &PendingCall, retry_at: Option<Timestamp>, now: Timestamp) {
-        let (since, mut oldest) = (call.since, self.oldest_failing.lock());
-        oldest.take_if(|(known, until)| *known == since || *until < now);
-        if let Some(at) = retry_at.filter(|_| oldest.is_none_or(|(known, _)| since < known)) {
-            *oldest = Some((since, at.plus(self.settings.of(call).timeout.saturating_mul(2))));
+    /// Records that a call with this many failures will be retried after a delay, or has ended.
+    pub(super) fn note(&self, work: &CallWork, failures: u32, delay: Option<Duration>) {
+        let CallWork { mailbox, call, .. } = work;
+        let shared = &mailbox.kind.shared;
+        let (since, mut oldest) = (call.since, self.oldest_failing(shared));
+        oldest.take_if(|known| known.since == since);
+        if let Some(delay) = delay.filter(|_| oldest.is_none_or(|known| since < known.since)) {
+            let retry_at = shared.env.clock.now().plus(delay);
+            let until = retry_at.plus(self.settings.of(call).timeout.saturating_mul(2));
+            *oldest = Some(Failing { shard: mailbox.shard(), since, failures, until });
         }
     }
 
-    pub(super) fn collect(&self, out: &mut Collected, now: Timestamp) {
+    /// Locks the oldest failing call, after forgetting one that this node no longer attempts.
+    fn oldest_failing(&self, shared: &NodeContext) -> MutexGuard<'_, Option<Failing>> {
+        let owns = |shard| shared.shard(shard).is_some_and(|it| it.hold.epoch().is_some());
+        let mut oldest = self.oldest_failing.lock();
+        oldest.take_if(|it| it.until < shared.env.clock.now() || !owns(it.shard));
+        oldest
+    }
+
+    /// Returns whether a call keeps failing.
+    pub(super) fn is_stuck(&self, shared: &NodeContext) -> bool {
+        let ((age, failures), now) = (STUCK_AFTER, shared.env.clock.now());
+        let oldest = self.oldest_failing(shared);
+        oldest.is_some_and(|it| now.since(it.since) >= age && it.failures >= failures)
+    }
+
+    pub(super) fn collect(&self, out: &mut Collected, shared: &NodeContext) {
         out.counter(names::ACTIVITY_ATTEMPTS, self.attempts.load(Relaxed));
         out.counter(names::ACTIVITY_FAILURES, self.failures.load(Relaxed));
         out.gauge(names::ACTIVITY_RUNNING, self.queue.lock().running.len() as u64);
         out.gauge(names::ACTIVITY_WAITING, self.queue.lock().backlog() as u64);
-        let oldest = self.oldest_failing.lock().filter(|(_, until)| now <= *until);
-        let age = oldest.map_or(0.0, |(since, _)| now.since(since).as_secs_f64());
-        out.add(names::ACTIVITY_FAILING_AGE, Value::Gauge(age));
+        let age = self.oldest_failing(shared).map(|it| shared.env.clock.now().since(it.since));
+        out.add(names::ACTIVITY_FAILING_AGE, Value::Gauge(age.unwrap_or_default().as_secs_f64()));
     }
 }

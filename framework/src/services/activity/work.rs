@@ -194,8 +194,7 @@ fn plan_retry(
         retry_after.map_or_else(backoff, |delay| delay.max(settings.backoff.0))
     });
     if let Some(runner) = runner {
-        let now = env.clock.now();
-        runner.note(call, delay.map(|delay| now.plus(delay)), now);
+        runner.note(work, failures.saturating_add(1), delay);
     }
     delay
 }

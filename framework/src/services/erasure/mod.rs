@@ -9,7 +9,7 @@
 // |---|---|
 // | `model`, `wire` | the public types, and the messages between nodes |
 // | `register` | the events of a shard's register, and their sum in memory |
-// | `state` | a node's settings and counters |
+// | `state` | a node's counters |
 // | `service` | a node's copy of the registers |
 // | `request`, `caller` | committing an erasure on the owner, and asking for it |
 // | `copied` | repeating the erasures of another site |
@@ -78,7 +78,7 @@ impl Service for ErasureService {
 
     fn attach(&mut self, node: &Startup) {
         let settings = self.settings.take().or_else(|| Some(node.config()?.erasure.clone()));
-        node.shared.state::<ErasureState>().set_up(settings.unwrap_or_default());
+        node.shared.observed.readers.set_erasure_settings(settings.unwrap_or_default());
         self.erasures = Some(Erasures::new(&node.shared, node.cluster.clone()));
     }
 

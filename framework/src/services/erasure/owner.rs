@@ -113,14 +113,10 @@ async fn ready(service: &Erasures, shard: ShardId, max: usize) -> Result<Ready, 
     }
     let inventory = Inventory::read(&service.shared).await?;
     for open in unprepared {
-        let mut behind = service.shared.observed.readers.behind(&open.kind, shard, open.position);
-        behind.retain(|_| open.flags & HAS_NOTICE != 0);
-        let waiting = match behind.is_empty() {
-            true => inventory.obstacle(&service.shared, &open.kind),
-            false => {
-                Some(format!("the projection {} has not reached an erasure", behind.join(", ")))
-            }
-        };
+        let readers = &service.shared.observed.readers;
+        let behind = readers.erasure_obstacle(&open.kind, shard, open.position);
+        let behind = behind.filter(|_| open.flags & HAS_NOTICE != 0).map(|it| it.to_string());
+        let waiting = behind.or_else(|| inventory.obstacle(&service.shared, &open.kind));
         if let Some(waiting) = waiting {
             service.state().prepare_errors.insert(shard, waiting);
             break;

@@ -18,10 +18,12 @@ use tokio::{sync::Notify, time::timeout};
 use super::{
     model::{ErasureStage, ErasureStatus, PendingNode},
     register::{Register, Round},
-    state::ErasureState,
     wire::Purged,
 };
-use crate::{cluster::Cluster, entity::error::AskError, runtime::node_context::NodeContext};
+use crate::{
+    cluster::Cluster, config::ErasureSection, entity::error::AskError,
+    runtime::node_context::NodeContext,
+};
 
 /// The time limit for committing to a register.
 pub(super) const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -82,6 +84,10 @@ impl Erasures {
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock()
+    }
+
+    pub(super) fn settings(&self) -> &ErasureSection {
+        self.shared.observed.readers.erasure_settings()
     }
 
     pub(crate) fn map(&self) -> ShardMap {
@@ -206,8 +212,7 @@ impl Erasures {
 
     /// Returns the time by which an erasure must be complete.
     pub(super) fn deadline(&self, requested: Timestamp) -> Timestamp {
-        requested
-            .plus(Duration::from_millis(self.shared.state::<ErasureState>().settings().deadline_ms))
+        requested.plus(Duration::from_millis(self.settings().deadline_ms))
     }
 
     /// Returns the status of an erasure in a shard that this node owns.

@@ -1,11 +1,11 @@
-//! The erasure settings and counters of a node.
+//! The erasure counters of a node, and its connection to the other sites.
 
 use std::sync::{Arc, OnceLock, atomic::AtomicU64};
 
 use duractor_journal::erasure::Erasure;
 use futures_util::future::BoxFuture;
 
-use crate::{cluster::model::site::SiteRecord, config::ErasureSection};
+use crate::cluster::model::site::SiteRecord;
 
 /// What an erasure needs from the replication between sites.
 pub(crate) trait Sites: Send + Sync {
@@ -19,21 +19,9 @@ pub(crate) trait Sites: Send + Sync {
 
 #[derive(Default)]
 pub(crate) struct ErasureState {
-    settings: OnceLock<ErasureSection>,
     pub(crate) sites: OnceLock<Arc<dyn Sites>>,
     /// The overdue erasures in the shards that this node owns.
     pub(crate) overdue: AtomicU64,
     /// The completed purges of this node's files.
     pub(crate) purges: AtomicU64,
-}
-
-impl ErasureState {
-    /// Sets the settings. Only the first call has an effect.
-    pub(crate) fn set_up(&self, settings: ErasureSection) {
-        self.settings.get_or_init(|| settings);
-    }
-
-    pub(crate) fn settings(&self) -> ErasureSection {
-        self.settings.get().cloned().unwrap_or_default()
-    }
 }

@@ -13,14 +13,14 @@ use tokio::{
 };
 
 use super::{owner, purge, service::Erasures, state::ErasureState, wire::Progress};
-use crate::support::task::{AbortOnDrop, spawn};
+use crate::{
+    config::ErasureSection,
+    support::task::{AbortOnDrop, spawn},
+};
 
 /// How often the node looks for work, without and with incomplete erasures.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const BUSY_INTERVAL: Duration = Duration::from_millis(250);
-/// The pause after preparing or purging is this many times its work, which limits each to a
-/// quarter of the time.
-const PAUSE_FACTOR: u32 = 3;
 
 /// Starts the task, and makes the node report its progress to the other members.
 pub(crate) fn start(service: Arc<Erasures>) -> AbortOnDrop {
@@ -44,7 +44,8 @@ async fn run(service: Arc<Erasures>) {
             to_prepare.notified().await;
             let began = Instant::now();
             owner::prepare(&service).await;
-            pause(&service, (began.elapsed() * PAUSE_FACTOR).max(BUSY_INTERVAL)).await;
+            let pause = (began.elapsed() * ErasureSection::PAUSE_FACTOR).max(BUSY_INTERVAL);
+            sleep(service.settings().limit(pause)).await;
         }
     };
     let complete = async {
@@ -125,15 +126,12 @@ async fn keep_purging(service: &Erasures, wanted: &Notify) {
             tracing::warn!(error, "failed to purge erased data; will retry");
         }
         let worked = began.elapsed().saturating_sub(waited().saturating_sub(waited_before));
-        let busy = if error.is_some() { IDLE_INTERVAL } else { worked * PAUSE_FACTOR };
+        let settings = service.settings();
+        let pause = match error {
+            Some(_) => settings.pause_after(Duration::ZERO).max(settings.limit(IDLE_INTERVAL)),
+            None => settings.pause_after(worked),
+        };
         service.state().purge_error = error;
-        let interval = service.shared.state::<ErasureState>().settings().interval_ms;
-        pause(service, busy.max(Duration::from_millis(interval))).await;
+        sleep(pause).await;
     }
-}
-
-/// Lets further erasures gather, for no more than an eighth of the deadline.
-async fn pause(service: &Erasures, wanted: Duration) {
-    let deadline_ms = service.shared.state::<ErasureState>().settings().deadline_ms;
-    sleep(wanted.min(Duration::from_millis(deadline_ms / 8))).await;
 }

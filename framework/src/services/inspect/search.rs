@@ -125,9 +125,7 @@ impl Inspector {
     pub async fn search(&self, search: &Search) -> Result<SearchPage, QueryError> {
         let until = deadline(search.wait);
         let mut filter = search.filter.clone();
-        if let Some(key) = &search.key {
-            filter.key_prefix.clone_from(key);
-        }
+        filter.key = search.key.clone().or(filter.key);
         let mut merge = Merge::new(Source::Node(self.shared.clone()), filter);
         merge.timeout = Some(SHARD_TIMEOUT);
         merge.seek(search.after.clone());

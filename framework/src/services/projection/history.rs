@@ -43,7 +43,8 @@ impl Session<'_> {
                 return Err(format!(
                     "the read model's position {at} for {shard} is from another history: it was \
                      built from another cluster's events, or the data directory was replaced with \
-                     an earlier copy; run `duractor projections reset {name}`"
+                     an earlier copy; correct the sink's address or put the current directory back, \
+                     or run `duractor projections reset {name}`"
                 )
                 .into());
             }

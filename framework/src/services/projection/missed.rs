@@ -89,7 +89,7 @@ impl Session<'_> {
             && (self.keeps_unselected
                 || !gaps::deleting_after(self.shared, kinds, shard, self.at).await?.is_empty())
         {
-            self.apply(Vec::new(), self.scanned).await?;
+            self.pass_unselected().await?;
         }
         Ok(())
     }

@@ -37,6 +37,7 @@ mod monitor;
 pub(crate) mod owner;
 mod parked;
 mod plan;
+mod rewrites;
 mod session;
 mod sink;
 mod spec;

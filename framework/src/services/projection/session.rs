@@ -20,6 +20,7 @@ use super::{
     ignored::Ignored,
     parked::{Claim, Queue, Queues, Record, Step, fingerprint},
     plan::{Item, Plan, RawBatch},
+    rewrites::Rewrites,
     sink::{SinkError, Worker},
     spec::FailurePolicy,
 };
@@ -34,6 +35,9 @@ use crate::{
 /// The delay between advancing and saving the position. Each save costs a commit, and an
 /// at-least-once projection gets the unsaved events again after a crash.
 const SAVE_AFTER: Duration = Duration::from_secs(1);
+
+/// The cluster level from which a shard's owner waits for [`Report::unflushed_after`].
+const LATE_ERASURES_LEVEL: u16 = 10;
 
 /// Returns what a cursor stores once its read model is reset. It precedes every event.
 pub(super) fn reset_mark() -> Position {
@@ -75,6 +79,10 @@ pub(super) struct Session<'a> {
     /// Whether events that were not selected are kept until `at` has passed them. After a crash,
     /// their deletion would look like a loss, and the sink would refuse reads.
     pub(super) keeps_unselected: bool,
+    /// Set if the worker may continue before an erasure is flushed.
+    pub(super) rewrites: Option<&'a Rewrites>,
+    /// The end of the last batch with an erasure that was left to a later flush.
+    erased_at: Position,
     /// Whether it is recorded that the worker has read past fields.
     has_ignored: bool,
     /// Whether the read model stores the position, instead of a cursor.
@@ -109,6 +117,8 @@ impl<'a> Session<'a> {
             saved: at,
             scanned: at,
             keeps_unselected: false,
+            rewrites: None,
+            erased_at: Position::ZERO,
             has_ignored: false,
             is_exact,
             save_at: None,
@@ -238,8 +248,13 @@ impl<'a> Session<'a> {
             handled.advance(&items, through);
         }
         self.at = through;
-        if erases {
-            self.plan.sink.flush(self.worker).await?;
+        match self.rewrites.filter(|_| self.shared.has_level(LATE_ERASURES_LEVEL)) {
+            _ if !erases => {}
+            Some(rewrites) => {
+                self.erased_at = through;
+                rewrites.request();
+            }
+            None => self.plan.sink.flush(self.worker).await?,
         }
         self.scanned = self.scanned.max(through);
         self.save_at.get_or_insert_with(|| match self.plan.reader.is_local {
@@ -250,6 +265,14 @@ impl<'a> Session<'a> {
             false => Instant::now() + SAVE_AFTER,
         });
         self.report(|report| (report.applied, report.error) = (report.applied + count, None));
+        Ok(())
+    }
+
+    /// Moves the position past the records that the worker has read but not selected.
+    pub(super) async fn pass_unselected(&mut self) -> Result<(), BoxError> {
+        if self.scanned > self.at {
+            self.apply(Vec::new(), self.scanned).await?;
+        }
         Ok(())
     }
 
@@ -306,6 +329,7 @@ impl<'a> Session<'a> {
             let durable = if is_saved { self.scanned } else { self.saved };
             report.needs_after = durable.min(self.parked_after);
             report.reached = self.scanned;
+            report.unflushed_after = (self.saved < self.erased_at).then_some(self.saved);
             report.parked = self.queue.entries.len() as u64;
             report.is_caught_up &= report.parked == 0;
             change(report);
@@ -365,7 +389,7 @@ async fn resume(
     if is_unmarked && resume != Resume::After(Position::ZERO) {
         return Err(format!(
             "the read model of the projection {projection:?} was built from another cluster's \
-             events; clear it together with its positions, or use another one"
+             events; use another one, or clear it together with its positions"
         )
         .into());
     }

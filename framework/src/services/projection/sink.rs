@@ -82,7 +82,8 @@ pub trait Sink<V>: Send + Sync + 'static {
     }
 
     /// Returns whether a local sink may be [flushed](Self::flush) up to 8 seconds after a batch, if
-    /// its flushes take more than 100 ms. Defaults to `false`.
+    /// its flushes take more than 100 ms. After an erasure, its flushes also keep the pause of
+    /// `erasure.interval_ms`, so that erasures can share a rewrite. Defaults to `false`.
     fn allows_late_flush(&self) -> bool {
         false
     }

@@ -112,6 +112,7 @@ pub(crate) fn start(
             handled,
             event_kinds,
             deleting_kinds,
+            rewrites: Default::default(),
             running: Default::default(),
         });
         teams.push(team.clone());

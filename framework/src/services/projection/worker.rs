@@ -23,6 +23,7 @@ use super::{
     handled::Handled,
     owner,
     plan::Plan,
+    rewrites::Rewrites,
     session::Session,
     sink::{Site, Worker},
     spec::FailurePolicy,
@@ -69,6 +70,7 @@ pub(super) struct Team {
     /// The kinds of which the read model needs every event, and those of them that delete events.
     pub(super) event_kinds: Vec<&'static str>,
     pub(super) deleting_kinds: Vec<&'static str>,
+    pub(super) rewrites: Rewrites,
     /// Each worker holds a read lock, so that the sink is closed only after them.
     pub(super) running: RwLock<()>,
 }
@@ -206,6 +208,8 @@ impl Run<'_> {
             session.keeps_unselected = plan.reader.is_local
                 && !plan.allows_missed_events
                 && !self.team.deleting_kinds.is_empty();
+            session.rewrites =
+                (plan.reader.is_local && plan.allows_late_flush).then_some(&self.team.rewrites);
             if let Some(position) = inherited {
                 session.inherit(position).await?;
             }
@@ -233,10 +237,12 @@ impl Run<'_> {
                 }
                 false => self.follow(&mut session, (orders, &mut changes), (end, in_sink)).await,
             };
-            if followed.as_ref().is_ok_and(|again| !again || self.orders().0.switches.paused) {
-                // A failure costs at most a needless warning.
-                let _ = session.pass_deleted(&self.team.deleting_kinds).await;
-            }
+            // A failure costs at most a needless warning, or a lag that is too high.
+            let _ = match followed {
+                Ok(_) if self.orders().0.switches.paused => session.pass_unselected().await,
+                Ok(false) => session.pass_deleted(&self.team.deleting_kinds).await,
+                _ => Ok(()),
+            };
             // Save after a failure too. Otherwise a projection that fails more often than it saves
             // would never make progress. A retired version's data may be gone.
             let saved = session
@@ -333,7 +339,11 @@ impl Run<'_> {
         let team = self.team.clone();
         let worker = self.worker.clone();
         let (send, done) = oneshot::channel();
-        let flush = async move { drop(send.send(team.plan.sink.flush(&worker).await)) };
+        let settings = self.shared.observed.readers.erasure_settings().clone();
+        let flush = async move {
+            let flush = async { team.plan.sink.flush(&worker).await };
+            drop(send.send(team.rewrites.pace(&settings, flush).await));
+        };
         let task = AbortOnDrop::new(&spawn(flush.boxed()));
         Box::pin(async move {
             let _task = task;

@@ -2,6 +2,7 @@
 
 mod change_streams;
 mod cluster;
+mod cost;
 mod idle;
 mod past;
 mod wrapper;

@@ -90,7 +90,9 @@ async fn erasure_waits_for_a_failing_or_paused_read_model_beyond_its_deadline() 
                 node.kill().await;
                 node = start().await;
             }
-            assert!(obstacle(&node, &id("a")).await.unwrap().contains(NAME));
+            let waiting = obstacle(&node, &id("a")).await.unwrap();
+            assert!(waiting.contains(NAME), "{waiting}");
+            assert_eq!(waiting.contains("projections resume amounts"), is_paused, "{waiting}");
             assert!(node.erasure_status(&id("a")).await.unwrap().unwrap().overdue);
             assert_eq!(model.tables().rows.len(), 1);
 
@@ -100,5 +102,33 @@ async fn erasure_waits_for_a_failing_or_paused_read_model_beyond_its_deadline() 
             assert!(model.tables().rows.is_empty());
             finish(node).await;
         }
+    }
+}
+
+/// A worker reads past the framework's own events without storing its position.
+#[tokio::test(start_paused = true)]
+async fn paused_projection_stays_where_it_had_caught_up() {
+    for model in Model::both() {
+        let world = World::new();
+        let mut node = world.start().await;
+        deploy(&world, &mut node, &model, &[1]).await;
+        add_all(&node, &[("a", 1), ("b", 2)]).await;
+        node.erase(&id("a")).await.unwrap();
+        node.wait_erased(&id("a")).await.unwrap();
+        account(&node, "c").ask(DeliverWhen { key: "b".into() }).await.unwrap();
+        sleep(LONG).await;
+        let running = status(&node, 1).await.workers;
+        node.projections().pause(NAME).await.unwrap();
+        for _restarts in 0..2 {
+            sleep(LONG).await;
+            let paused = status(&node, 1).await;
+            assert_eq!((paused.lag_events(), paused.lag()), (0, Duration::ZERO));
+            assert_eq!(paused.workers.len(), running.len());
+            assert!(
+                paused.workers.iter().zip(&running).all(|(it, was)| it.position >= was.position)
+            );
+            deploy(&world, &mut node, &model, &[1]).await;
+        }
+        finish(node).await;
     }
 }

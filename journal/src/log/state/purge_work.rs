@@ -10,6 +10,8 @@ use crate::error::JournalError;
 /// The requests of the current purge, and their failure.
 #[derive(Default)]
 pub(crate) struct PurgeRequests {
+    /// Whether the purge is about to end the active segment.
+    pub ends_segment: bool,
     /// Seal the segments before this one.
     pub seal_before: u64,
     /// Rewrite these sealed files.

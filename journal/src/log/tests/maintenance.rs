@@ -614,6 +614,25 @@ async fn many_entities_are_sealed_and_searched_for_erasures_with_few_reads() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn purge_allocates_a_short_segment_unless_the_log_is_busy() {
+    const SEGMENT: usize = 1 << 20;
+    for (idle, allocated) in [(3_600, SEGMENT / 4), (1, SEGMENT)] {
+        let disk = CrashDisk::default();
+        let config = LogConfig { shards: 1, segment_bytes: SEGMENT as u64, ..config() };
+        let journal = LogJournal::open(config, env(&disk, 1)).await.unwrap();
+        let epoch = journal.claim(ShardId(0)).await.unwrap();
+        let batch = new_batch(order(1), 0, vec![NewEvent::new("placed", 1, vec![7; 50_000])]);
+        journal.append(AppendBatch { epoch, ..batch }).await.unwrap();
+        tokio::time::sleep(Duration::from_secs(idle)).await;
+        let before = disk.allocated();
+        journal.purger().unwrap().purge(Vec::new()).await.unwrap();
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        let sealed = disk.allocated() - before - allocated;
+        assert!(sealed < 100_000, "{sealed} bytes besides the segment after {idle} s");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn lookup_reads_one_directory_page_and_no_older_history() {
     let disk = CrashDisk::default();
     let config = LogConfig { shards: 1, merged_bytes: 0, segment_bytes: 1 << 20, ..config() };

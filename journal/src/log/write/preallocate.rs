@@ -21,6 +21,8 @@ pub(crate) struct PreallocatedSegments {
     spare: Option<Live>,
     /// Whether the next segment to create is a short one.
     short: bool,
+    /// When the active segment was taken, or the log was opened.
+    taken_at: Instant,
     /// Time and error of the last failed attempt.
     failed: Option<(Instant, JournalError)>,
 }
@@ -28,6 +30,9 @@ pub(crate) struct PreallocatedSegments {
 /// Delay between attempts to create a segment. On a full disk, each attempt writes until space runs
 /// out, which is too expensive to repeat for every append.
 pub(crate) const RETRY: Duration = Duration::from_millis(500);
+
+/// A log is quiet if it would take this long to fill a segment.
+const QUIET_SEGMENT: Duration = Duration::from_secs(60);
 
 /// While a segment is zero-filled, the disk rests this many times as long as it works.
 const REST: u32 = 3;
@@ -56,7 +61,8 @@ fn pace(shared: &LogContext, capacity: u64) -> impl FnMut(u64) -> bool {
 
 impl PreallocatedSegments {
     pub(crate) fn new(next_id: u64, spare: Option<Live>) -> Arc<Mutex<Self>> {
-        Arc::new(Mutex::new(Self { next_id, spare, short: false, failed: None }))
+        let taken_at = Instant::now();
+        Arc::new(Mutex::new(Self { next_id, spare, short: false, taken_at, failed: None }))
     }
 
     /// Returns the id of the next segment.
@@ -127,7 +133,12 @@ impl PreallocatedSegments {
     pub(crate) fn take(&mut self, shared: &LogContext, bytes: u64) -> Result<Live, JournalError> {
         self.prepare_for(shared, bytes)?;
         let taken = self.spare.take().ok_or(JournalError::Closed);
-        self.short = false;
+        // Purges come in series, and each ends a segment. A busy log would outrun a short one.
+        let written = shared.files.now().live.last().map(|it| it.written.load(Ordering::Acquire));
+        let lasted = std::mem::replace(&mut self.taken_at, Instant::now()).elapsed();
+        let share = written.unwrap_or(0) as f64 / shared.config.segment_bytes as f64;
+        let is_purge = std::mem::take(&mut shared.purge.lock().ends_segment);
+        self.short = is_purge && share < lasted.div_duration_f64(QUIET_SEGMENT);
         self.publish_space(shared);
         taken
     }

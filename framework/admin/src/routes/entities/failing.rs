@@ -17,17 +17,6 @@ pub(super) fn register(registry: &mut Registry) {
     registry.add_for_tenants(Access::Operator, routes!(fail_reminder));
 }
 
-/// Describes this node's failing work as one problem, without its errors.
-pub(in crate::routes) fn failing_work_problem(node: &Node) -> Option<String> {
-    let listed = node.inspect().local_failing_work(1);
-    let (total, FailingWork { command, to, .. }) = (listed.total, listed.items.first()?);
-    Some(format!(
-        "deliveries or reminders keep being rejected: {total}, including {command} by the kind {}; \
-         see `duractor deliveries failing`",
-        to.kind()
-    ))
-}
-
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]

@@ -1,10 +1,52 @@
 //! Erasure in a cluster.
 
-use duractor::cluster::Affinity;
-use duractor_journal::NodeId;
+use std::collections::BTreeMap;
+
+use duractor::{
+    cluster::Affinity,
+    projection::{Batch, ProjectionSpec, Resume, Sink, SinkError, Worker},
+    query::EventQuery,
+};
+use duractor_journal::{NodeId, Position, ShardId};
 
 use super::*;
 use crate::prelude::*;
+
+/// A read model on every node, which has nothing but its positions.
+#[derive(Default)]
+struct Local(Mutex<BTreeMap<ShardId, Position>>);
+
+impl Sink<Said> for Local {
+    fn is_local(&self) -> bool {
+        true
+    }
+
+    async fn resume(&self, worker: &Worker) -> Result<Resume, SinkError> {
+        Ok(Resume::After(*self.0.lock().unwrap().entry(worker.shard()).or_default()))
+    }
+
+    async fn apply(&self, batch: Batch<Said>, _: &Worker) -> Result<(), SinkError> {
+        self.0.lock().unwrap().insert(batch.shard, batch.through);
+        Ok(())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn erasure_names_the_node_that_is_down_instead_of_its_read_model() {
+    let register = |node: duractor::NodeBuilder| {
+        let query = EventQuery::of::<People>();
+        node.register(People).project(ProjectionSpec::new("names", query, Local::default()))
+    };
+    let mut nodes = cluster(3, SETTINGS, register).await;
+    nodes[0].node.entity::<People>(KEY).unwrap().ask(Say(MARKER.into())).await.unwrap();
+    nodes.pop().unwrap().node.shutdown().await;
+    assert_eq!(nodes[0].post(&format!("{ROUTE}/erase"), json!({})).await.status, 200);
+    let names_node = |it: &Value| it["waiting_for"].to_string().contains("node 3 does not respond");
+    let status = nodes[0].until(&format!("{ROUTE}/erasure"), names_node).await;
+    assert_eq!(status["stage"], "preparing");
+    assert!(!status.to_string().contains("projection"), "{status}");
+    shut_down(nodes).await;
+}
 
 mod slow {
     use super::*;

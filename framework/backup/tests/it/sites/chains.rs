@@ -118,6 +118,8 @@ async fn a_cycle_that_a_rebuilt_standby_closes_is_named_until_it_is_opened() {
     // The source of `c` was replaced, so `c` stays behind even if that source follows the primary.
     site_b.follow("a").await.unwrap();
     has_problem(&site_d, "the site c cannot follow the source").await;
+    has_problem(&site_c, "run `duractor site follow a`").await;
+    assert!(!site_c.status().await.unwrap().problems.concat().contains("promote"));
     site_c.follow("a").await.unwrap();
     let (nodes, sites) = ([a, b, c, d], [site_b, site_c, site_d]);
     assert_replicating(&nodes, &sites).await;

@@ -2,7 +2,10 @@
 
 use std::{
     io::{self, ErrorKind},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering::SeqCst},
+    },
 };
 
 use duractor_journal::disk::{Disk, DiskFile, DiskLock, StdDisk};
@@ -16,11 +19,17 @@ enum Fault {
     Read,
 }
 
-/// A disk whose read models have a fault, and the number of operations that it has failed.
+/// A disk whose read models have a fault, with the number of operations that it has failed, and the
+/// number of files that it has created for them.
 #[derive(Clone, Default)]
-struct Faulty(Arc<Mutex<(Option<Fault>, u32)>>);
+pub(super) struct Faulty(Arc<Mutex<(Option<Fault>, u32)>>, Arc<AtomicU32>);
 
 impl Faulty {
+    /// Returns the number of copies since the last call.
+    pub(super) fn take_copies(&self) -> u32 {
+        self.1.swap(0, SeqCst)
+    }
+
     fn check(&self, fault: Fault, kind: ErrorKind) -> io::Result<()> {
         let mut state = self.0.lock().unwrap();
         if state.0 != Some(fault) {
@@ -40,6 +49,7 @@ impl Faulty {
 
 impl Disk for Faulty {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        self.1.fetch_add(path.ends_with("v1.new").into(), SeqCst);
         Ok(self.wrap(path, StdDisk.create(path)?))
     }
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {

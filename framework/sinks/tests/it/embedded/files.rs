@@ -9,10 +9,14 @@ use std::{
     },
 };
 
-use duractor::encryption::{FileKeys, Keyring, MasterKey};
-use duractor_snapshot::redb_file::RedbFile;
+use duractor::{
+    config::Config,
+    encryption::{FileKeys, Keyring, MasterKey},
+    erasure::ErasureStage,
+};
+use duractor_snapshot::{MemorySnapshots, redb_file::RedbFile};
 
-use super::*;
+use super::{faults::Faulty, *};
 
 const BY_SUM: Index<Totals, i64> = Index::new("by-sum", |it| it.sum);
 
@@ -105,6 +109,60 @@ async fn erased_entity_leaves_no_bytes() {
     node.wait_erased(&id("someone-erased")).await.unwrap();
     assert!(!contains(dir.path(), "someone-erased") && contains(dir.path(), "someone-kept"));
     assert_eq!(model.count(PER_NAME.query()).await, Ok(1));
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn erasures_share_a_copy_and_wait_for_it_across_a_crash() {
+    let (dir, disk) = (tempfile::tempdir().unwrap(), Faulty::default());
+    let dir = dir.path();
+    let start = async |interval_ms| {
+        let (model, mut config) = (model(), Config::default());
+        (config.erasure.interval_ms, config.log.segment_bytes) = (interval_ms, 1 << 20);
+        let env = Env { disk: Arc::new(disk.clone()), ..Env::production() };
+        let builder = builder(dir, model.sink(count).table::<Totals>()).storage(&config);
+        let builder = builder.snapshots(Arc::new(MemorySnapshots::default()));
+        (builder.shards(3).env(env).start().await.unwrap(), model)
+    };
+    let keys = Vec::from_iter((0..20).map(|n| format!("someone-erased-{n}")));
+    let (node, model) = start(3_600_000).await;
+    for key in keys.iter().map(String::as_str).chain(["first", "kept"]) {
+        add(&node, key, 1).await;
+    }
+    disk.take_copies();
+    node.erase(&id("first")).await.unwrap();
+    node.wait_erased(&id("first")).await.unwrap();
+    assert_eq!(disk.take_copies(), 1);
+
+    // The rows disappear and new events arrive, while the next copy is not yet due.
+    for key in &keys {
+        node.erase(&id(key)).await.unwrap();
+        settle(&node, &id(key)).await;
+        assert_eq!(model.get::<Totals>("tally", key).await, Ok(None));
+        add(&node, "kept", 1).await;
+    }
+    assert_eq!(disk.take_copies(), 0);
+    for key in &keys {
+        let is_waiting = async || {
+            let status = node.erasure_status(&id(key)).await.unwrap().unwrap();
+            assert_eq!(status.stage, ErasureStage::Preparing);
+            status.waiting_for.is_some_and(|it| it.contains("next rewrite"))
+        };
+        eventually("the erasure waits for the copy", is_waiting).await;
+    }
+    assert!(contains(dir, "someone-erased"));
+    node.kill().await;
+    node.journal().shutdown().await;
+    drop((node, model));
+
+    let (node, model) = start(0).await;
+    for key in &keys {
+        node.wait_erased(&id(key)).await.unwrap();
+    }
+    assert!(!contains(dir, "someone-erased"));
+    assert!((1..=3).contains(&disk.take_copies()), "each shard needs at most one");
+    settle(&node, &id("kept")).await;
+    assert_eq!(model.get("tally", "kept").await, Ok(Some(Totals { events: 21, sum: 21 })));
     node.shutdown().await;
 }
 
