@@ -112,6 +112,10 @@ async fn operator_watches_inspects_and_drains() {
     // The entity's page has its failing call, and can force its erasure.
     browser.visit(&format!("entities?kind=order&key={}", stuck[0])).await;
     browser.shows("the payment service responded with 404").await;
+    browser.shows("#1 · v").await;
+    browser.lacks("duractor.call").await;
+    browser.touch("[name=internal]", None).await;
+    browser.shows("duractor.call").await;
     browser.screenshot("entity-call").await;
     browser.press("main button", "Erase").await;
     browser.touch("dialog [name=force]", None).await;
