@@ -171,8 +171,23 @@ pub use net::link;
 pub use node::{Node, NodeBuilder};
 pub use runtime::{entity_ref::EntityRef, error::NodeError};
 pub use services::{
-    activity, actor, broker, erasure, export, inspect, restore, site, store, watch, workflow,
+    activity, actor, broker, erasure, export, restore, site, store, watch, workflow,
 };
+
+/// Inspecting and repairing entities by name, without their Rust types: states, events, tables,
+/// commands, quarantines, deliveries, locks, singletons, schedules and transactions.
+///
+/// Start with [`Node::inspect`]. The admin API is built on this module.
+pub mod inspect {
+    pub use crate::{
+        codec::shape::columns::ColumnType,
+        services::{
+            inspect::*,
+            send::{Dispatch, SendOutcome, Sent},
+            tables::{Column, RowFilter, Table, TableContents, TableWarning},
+        },
+    };
+}
 
 /// Sending commands from a process that is not a member of the cluster.
 pub mod client {
@@ -240,12 +255,14 @@ pub mod projection {
     pub use crate::services::projection::{
         Batch, Chunk, Committed, ConsistencyToken, DeadLetter, Deletion, FailurePolicy,
         InvalidToken, Projection, ProjectionError, ProjectionName, ProjectionPhase, ProjectionSpec,
-        ProjectionStatus, Projections, Resume, Sink, SinkError, Worker, WorkerStatus,
+        ProjectionStatus, Projections, Resume, Sink, SinkError, SinkRows, SinkTable, Worker,
+        WorkerStatus,
     };
 }
 
 /// Reading stored events and past states.
 pub mod query {
+    pub use crate::services::scan::{EntityState, States};
     pub use crate::{
         runtime::{actor::past::AsOf, history::RecordedEvent},
         services::query::{

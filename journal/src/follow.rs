@@ -58,6 +58,18 @@ pub enum TenantFilter {
     Named(String),
 }
 
+impl TenantFilter {
+    /// Returns the only tenant that matches, if there is one.
+    #[must_use]
+    pub fn only(&self) -> Option<Tenant> {
+        match self {
+            Self::All => None,
+            Self::Default => Some(Tenant::DEFAULT),
+            Self::Named(name) => Tenant::new(name).ok(),
+        }
+    }
+}
+
 impl From<&Tenant> for TenantFilter {
     fn from(tenant: &Tenant) -> Self {
         if tenant.is_default() { Self::Default } else { Self::Named(tenant.to_string()) }

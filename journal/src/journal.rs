@@ -172,7 +172,8 @@ impl ReplayRange {
 ///   [`append_all`](Journal::append_all), [`import`](Journal::import),
 ///   [`head_from`](Journal::head_from), [`find_requests`](Journal::find_requests),
 ///   [`finds_requests_quickly`](Journal::finds_requests_quickly),
-///   [`entities_with_last_event`](Journal::entities_with_last_event), [`follow`](Journal::follow)
+///   [`entities_with_last_event`](Journal::entities_with_last_event),
+///   [`few_entities`](Journal::few_entities), [`follow`](Journal::follow)
 ///   and [`backlog`](Journal::backlog). A wrapper that does not intercept their data can forward
 ///   them too, because the wrapped journal may have faster versions.
 /// - All others are *capabilities*, and go straight to the wrapped journal. The defaults that they
@@ -480,6 +481,14 @@ pub trait Journal: Send + Sync + 'static {
             }
             Ok(listed)
         })
+    }
+
+    /// Returns all of a shard's [`entities`](Journal::entities) that match a filter without tags and
+    /// times, in the same order, if they are few and an index finds them. Defaults to `None`, also in
+    /// a wrapper.
+    fn few_entities(&self, shard: ShardId, filter: Filter) -> BoxFuture<'_, Option<Vec<EntityId>>> {
+        let _ = (shard, filter);
+        Box::pin(future::ready(None))
     }
 
     /// Streams a shard's records after position `after`, once each and in commit order. The stream

@@ -59,13 +59,14 @@ function openDialog({ label, title, explanation, fields, run }) {
 }
 
 /**
- * Returns a button that asks for a reason and then makes a change. It needs `role` or admin.
+ * Returns a button that asks for a reason and then makes a change. It needs `role` or admin, or
+ * else the `permission`.
  * `title` names what it acts on, and `fields()` returns further inputs. `run(reason, values)`
  * returns a message, or a response that has one.
  */
-function action({ label, title, role = "operator", ...dialog }) {
-  const isAllowed = [role, "admin"].includes(session.user.role);
+function action({ label, title, role = "operator", permission, ...dialog }) {
+  const isAllowed = permission ? session.user[permission] : [role, "admin"].includes(session.user.role);
   const heading = h("span", null, title);
   const onclick = () => openDialog({ label, title: heading, ...dialog });
-  return h("button", { onclick, disabled: !isAllowed, title: isAllowed ? heading.textContent : `This needs the ${role} role` }, label);
+  return h("button", { onclick, disabled: !isAllowed, title: isAllowed ? heading.textContent : `This needs the ${permission ? `${permission} permission` : `${role} role`}` }, label);
 }

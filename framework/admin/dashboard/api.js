@@ -56,9 +56,11 @@ const search = (parameters) => new URLSearchParams(Object.entries(parameters).fi
 const get = (path, parameters = {}, ...signals) =>
   send(`${path}?${search(parameters)}`, { signal: AbortSignal.any([AbortSignal.timeout(READ_TIMEOUT_MS), ...signals]) });
 
+const jsonText = (root) => JSON.stringify(root, (_, value) => (typeof value === "bigint" ? JSON.rawJSON(value) : value));
+
 const post = (path, body) => send(path, {
   method: "POST",
-  body: JSON.stringify(body, (_, value) => (typeof value === "bigint" ? JSON.rawJSON(value) : value)),
+  body: jsonText(body),
   signal: AbortSignal.timeout(CHANGE_TIMEOUT_MS),
 });
 

@@ -1,4 +1,4 @@
-// The entity browser: the keys of a kind, beside one entity.
+// The entity browser: the keys of a kind, beside their states or one entity.
 
 /** The URL parameters that belong to the chosen entity. */
 const ENTITY_PARAMETERS = ["seq", "at", "before", "work"];
@@ -28,7 +28,8 @@ const keysCard = (kinds, { tenant, kind, key: chosen, after, internal }) =>
     extra: () => session.user.payloads && exportButton(tenant, kind),
     controls: [
       tenantNote(tenant),
-      urlForm(["key", "after", ...ENTITY_PARAMETERS], selectField("Kind", "kind", kinds, { initial: kind })),
+      chosen != null && session.user.payloads && h("a", { href: link("entities", { tenant, kind }) }, "All states"),
+      urlForm(["key", "after", ...ENTITY_PARAMETERS, ...STATES_PARAMETERS], selectField("Kind", "kind", kinds, { initial: kind })),
       urlForm(ENTITY_PARAMETERS, h("input", { name: "kind", type: "hidden", value: kind }),
         textField("Go to key", "key", { required: true }), h("button", null, "Open")),
     ],
@@ -51,6 +52,7 @@ const entitiesPage = {
     const parameters = { kind: kinds[0], ...url };
     if (parameters.kind == null) return card("Keys", null, empty("The application has no kinds of entity."));
     return h("div.browser", null, keysCard(kinds, parameters),
-      url.key == null ? h("div.card", null, h("header"), empty("Choose a key to see its state and events.")) : entityDetail(parameters));
+      url.key != null ? entityDetail(parameters) : session.user.payloads ? statesCard(parameters)
+        : h("div.card", null, h("header"), empty("Choose a key to see its events.")));
   }),
 };

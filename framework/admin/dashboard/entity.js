@@ -71,7 +71,7 @@ function entityCards(entity, parameters) {
     card(entityName(entity),
       [facts.map((fact) => pill("", fact)), entity.active && pill("good", "in memory"),
         entity.quarantine && releaseButton(entity),
-        entity.deleted ? pill("warn", "deleted") : entity.registered && deleteButton(entity), eraseButton(entity)],
+        entity.deleted ? pill("warn", "deleted") : entity.registered && [sendButton(entity), deleteButton(entity)], eraseButton(entity)],
       h("div.notices", null,
         entity.quarantine && notice("bad", `Quarantined: ${entity.quarantine.reason}`),
         entity.error && notice("warn", `The pending work is unknown: ${entity.error}`))),

@@ -8,7 +8,7 @@ use std::{
 };
 
 use duractor::{
-    Env, Node,
+    Env, Node, Timestamp,
     cluster::{Cluster, Member, NodeId, NodeQuery, RejectReason},
     config::Config,
 };
@@ -165,6 +165,15 @@ impl Context {
             Some(limit) => Err(ErrorCode::InvalidRequest
                 .because(format!("limit={limit}: expected 1 to {max} (admin.max_page)"))),
         }
+    }
+
+    /// Parses a parameter's time: milliseconds since the Unix epoch, or an age such as `24h`.
+    pub(crate) fn time(&self, name: &str, text: &str) -> Result<Timestamp, ApiError> {
+        let age = || u64::try_from(humantime::parse_duration(text).ok()?.as_millis()).ok();
+        let time =
+            text.parse().ok().or_else(|| Some(self.env.clock.now().0.saturating_sub(age()?)));
+        let why = || format!("{name:?} must be a number, or an age such as 24h");
+        time.map(Timestamp).ok_or_else(|| ErrorCode::InvalidRequest.because(why()))
     }
 
     /// Answers a query on this node.

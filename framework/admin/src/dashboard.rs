@@ -25,6 +25,8 @@ const SCRIPT: &str = concat!(
     include_str!("../dashboard/cluster.js"),
     include_str!("../dashboard/work.js"),
     include_str!("../dashboard/erasure.js"),
+    include_str!("../dashboard/send.js"),
+    include_str!("../dashboard/states.js"),
     include_str!("../dashboard/entity.js"),
     include_str!("../dashboard/overview.js"),
     include_str!("../dashboard/top.js"),

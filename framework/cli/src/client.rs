@@ -123,7 +123,13 @@ impl Client {
 
     /// Opens a stream of JSON lines.
     pub(crate) async fn download(&self, route: Route) -> Result<Body> {
-        self.stream(route, JSON_LINES, None).await
+        self.stream(self.request(&Method::GET, &route, NO_BODY)?, JSON_LINES).await
+    }
+
+    /// Like [`download`](Self::download), for a read that is a `POST` so that it is audited.
+    pub(crate) async fn download_with(&self, route: Route, body: impl Serialize) -> Result<Body> {
+        let body = serde_json::to_string(&body).map_err(|error| Exit::Failed.because(error))?;
+        self.stream(self.request(&Method::POST, &route, (JSON, body.into()))?, JSON_LINES).await
     }
 
     /// Waits for more of a stream, or returns why there is no more.
@@ -151,15 +157,15 @@ impl Client {
 
     /// Opens a stream of server-sent events.
     pub(crate) async fn events(&self, route: Route, after: Option<HeaderValue>) -> Result<Body> {
-        self.stream(route, "text/event-stream", after).await
+        let mut request = self.request(&Method::GET, &route, NO_BODY)?;
+        request.headers_mut().extend(after.map(|id| (LAST_EVENT_ID, id)));
+        self.stream(request, "text/event-stream").await
     }
 
-    async fn stream(&self, route: Route, media: &str, after: Option<HeaderValue>) -> Result<Body> {
+    async fn stream(&self, request: Request<Body>, media: &str) -> Result<Body> {
         let get = &Method::GET;
         let open = async {
-            let mut request = self.request(get, &route, NO_BODY)?;
-            request.headers_mut().extend(after.map(|id| (LAST_EVENT_ID, id)));
-            let response = self.send(request).await?;
+            let response = self.send(get, request).await?;
             let content_type = response.headers().get(header::CONTENT_TYPE);
             if content_type.is_some_and(|it| it.as_bytes().starts_with(media.as_bytes())) {
                 return Ok(response.into_body());
@@ -179,7 +185,7 @@ impl Client {
         let mut retries = 0..RATE_LIMIT_RETRIES;
         loop {
             let request = self.request(method, route, body.clone())?;
-            let once = async { self.read(method, self.send(request).await?).await };
+            let once = async { self.read(method, self.send(method, request).await?).await };
             match self.in_time(method, once).await? {
                 (StatusCode::TOO_MANY_REQUESTS, _) if retries.next().is_some() => {
                     sleep(Duration::from_secs(1)).await;
@@ -205,8 +211,8 @@ impl Client {
         request.body(Body::from(body)).map_err(|error| Exit::Usage.because(error))
     }
 
-    async fn send(&self, request: Request<Body>) -> Result<Response<Body>> {
-        let method = &request.method().clone();
+    /// Sends a request. `method` says whether an interruption leaves its outcome unknown.
+    async fn send(&self, method: &Method, request: Request<Body>) -> Result<Response<Body>> {
         let response = self.http.request(request).await.map_err(|error| {
             let message = format!("cannot reach {}: {}", self.base_url, root_cause(&error));
             match tls_error(&error) {

@@ -31,8 +31,10 @@ use crate::{
         paging::Paging,
         projections::ProjectionsCommand,
         query::Query,
+        send::Send,
         site::SiteCommand,
         sources::SourcesCommand,
+        sql::Sql,
         stuck::{CallsCommand, DeliveriesCommand, QuarantineCommand},
         tenants::TenantsCommand,
         tier::TierCommand,
@@ -76,10 +78,10 @@ enum Command {
     /// List or verify the audit logs
     #[command(subcommand)]
     Audit(AuditCommand),
-    /// Write events as JSON lines, to standard output or a file
+    /// Write events or states as JSON lines, to standard output or a file
     ///
-    /// Needs the payloads permission. Each entity is read at one revision, but different entities
-    /// at different times; use a backup for a consistent copy.
+    /// Needs the payloads permission. The events of all entities are read as of one moment, but their
+    /// states at different times.
     Export(Export),
     /// List or follow the events of many entities, by kind, tag, key and time
     ///
@@ -295,6 +297,16 @@ enum ApiCommand {
         #[command(subcommand)]
         command: Option<EntitiesCommand>,
     },
+    /// Query states, events, workflows, pending work and read models with SQL
+    ///
+    /// The dialect is SQLite's. Without a query, lists the tables and their columns. Needs the
+    /// payloads permission. For example: SELECT key, balance FROM wallet WHERE balance < 0
+    Sql(Sql),
+    /// Send a command as JSON to one entity, or to every entity that a query returns
+    ///
+    /// Needs the send permission. Each entity executes only the first command that it gets under a
+    /// name, so an interrupted send is completed by running it again.
+    Send(Send),
     /// Check whether an earlier release of the application can read the stored data
     RollbackCheck {
         /// That release's schema file, such as schemas.jsonl
@@ -460,6 +472,8 @@ impl ApiCommand {
             Self::Tier(command) => remote.tier(command).await,
             Self::LogLevel { filter, node, why } => remote.log_level(filter, node, why).await,
             Self::Entities { command } => remote.entities(command).await,
+            Self::Sql(sql) => remote.sql(sql).await,
+            Self::Send(send) => remote.send(send).await,
             Self::Tenants { command } => remote.tenants(command).await,
             Self::RollbackCheck { file } => remote.check_rollback(&file).await,
             Self::Erasures { limit } => remote.erasures(limit).await,

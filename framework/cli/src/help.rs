@@ -3,7 +3,7 @@
 use clap::Command;
 
 /// Each task with the names of its commands.
-const GROUPS: [(&str, &str); 10] = [
+const GROUPS: [(&str, &str); 11] = [
     ("Watch a cluster", "status top machines nodes shards problems history events stats versions"),
     ("Probe one node", "live ready metrics"),
     (
@@ -12,7 +12,8 @@ const GROUPS: [(&str, &str); 10] = [
     ),
     ("Maintain nodes", "drain drain-status decommission resume remove confirm-move rollback-check"),
     ("Place shards", "transfer rebalance replication split"),
-    ("Inspect and manage data", "entities query projections sources tenants erasures quarantine"),
+    ("Query and repair data", "sql query entities send"),
+    ("Manage data", "projections sources tenants erasures quarantine"),
     ("Inspect pending work", "deliveries calls workflows locks singletons schedules transactions"),
     ("Back up and move data", "backup restore tier work export import site migrate"),
     ("Manage access and keys", "certs token whoami audit encryption"),

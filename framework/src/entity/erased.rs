@@ -258,6 +258,8 @@ trait EventList: Any + Send + Sync {
     fn event(&self, index: usize) -> &dyn Any;
 
     fn store(&mut self, index: usize) -> Result<(Schema, Bytes), CodecError>;
+
+    fn encode(&self) -> Result<Vec<(Schema, Bytes)>, CodecError>;
 }
 
 enum TypedEvents<V> {
@@ -285,6 +287,14 @@ impl<V: Event> EventList for TypedEvents<V> {
             Self::One(event) => event,
             Self::Many(events) => &mut events[index],
         })
+    }
+
+    fn encode(&self) -> Result<Vec<(Schema, Bytes)>, CodecError> {
+        let events = match self {
+            Self::One(event) => std::slice::from_ref(event),
+            Self::Many(events) => events,
+        };
+        events.iter().map(|event| Ok((event.schema(), event.encode()?))).collect()
     }
 }
 
@@ -314,6 +324,11 @@ impl Events {
     pub(crate) fn store(&mut self, index: usize) -> Option<Result<Stored<'_>, CodecError>> {
         let list = self.0.as_mut().filter(|list| index < list.len())?;
         Some(list.store(index).map(|(schema, payload)| (schema, payload, list.event(index))))
+    }
+
+    /// Encodes each event in its newest version.
+    pub(crate) fn encode(&self) -> Result<Vec<(Schema, Bytes)>, CodecError> {
+        self.0.as_ref().map_or(Ok(Vec::new()), |list| list.encode())
     }
 
     /// Returns the events, which must be of type `V`.

@@ -116,8 +116,7 @@ impl TenantNode {
         EntityRef::find_in(&self.node.kinds, &self.tenant, key).map(EntityRef::limited)
     }
 
-    /// Returns one page of the tenant's keys, like [`Node::keys`]. It scans the entities of all
-    /// tenants.
+    /// Returns one page of the tenant's keys, like [`Node::keys`].
     ///
     /// # Errors
     ///
@@ -128,6 +127,11 @@ impl TenantNode {
         max: usize,
     ) -> Result<Vec<String>, AskError> {
         self.node.keys_in(&self.tenant, E::KIND, (after, max), Deleted::Omitted).await
+    }
+
+    /// Streams the states of the tenant's entities of a kind, like [`Node::states`].
+    pub fn states<E: EventSourced>(&self) -> crate::query::States<E::State> {
+        crate::services::scan::states::<E>(self.node.shared.clone(), Some(&self.tenant))
     }
 
     /// Returns one page of the tenant's keys with the deleted ones, like [`Node::stored_keys`].

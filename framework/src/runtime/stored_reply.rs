@@ -50,7 +50,8 @@ pub(crate) fn or_stored_reply(
     })
 }
 
-async fn find(
+/// Returns the reply that the entity's events have for a delivery.
+pub(crate) async fn find(
     journal: &dyn Journal,
     entity: &EntityId,
     delivery: (EntityId, u64),

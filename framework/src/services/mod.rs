@@ -13,7 +13,7 @@ pub(crate) mod coordination;
 pub mod erasure;
 pub(crate) mod erasure_notice;
 pub mod export;
-pub mod inspect;
+pub(crate) mod inspect;
 pub(crate) mod leader;
 pub(crate) mod lineage;
 mod moved_shards;
@@ -21,11 +21,14 @@ pub(crate) mod projection;
 pub(crate) mod query;
 mod recheck;
 pub mod restore;
+pub(crate) mod scan;
 pub(crate) mod schedule;
 pub(crate) mod schemas;
+pub(crate) mod send;
 pub(crate) mod singleton;
 pub mod site;
 pub mod store;
+pub(crate) mod tables;
 mod tier;
 #[cfg(test)]
 mod toy;
@@ -57,6 +60,8 @@ pub(crate) fn all() -> Services {
         Box::new(watch::WatchService),
         Box::new(inspect::InspectService),
         Box::new(export::ExportService),
+        Box::new(scan::ScanService),
+        Box::new(send::SendService),
         Box::new(store::StoreService),
         Box::<backup::BackupService>::default(),
         Box::new(tier::TierService),

@@ -112,11 +112,17 @@ async fn compare<P: Provider>(
         let backlog = kit.journal().backlog(SHARD, filter.clone(), after).await;
         let (events, oldest) = (expected.len() as u64, expected.first().map(|it| it.timestamp));
         assert_eq!(backlog.ok(), Some(Backlog { events, oldest }), "{filter:?} after {after}");
+        let Filter { kinds, key, tenant, .. } = filter;
+        let filter = Filter { kinds, key, tenant, ..Filter::default() };
+        let mut listed = kit.journal().entities(SHARD, None, 99).await.expect("a list");
+        listed.retain(|entity| filter.matches_entity(entity));
+        let few = kit.journal().few_entities(SHARD, filter.clone()).await;
+        assert!(few.as_ref().is_none_or(|few| *few == listed), "{filter:?} finds {few:?}");
     }
 }
 
 /// For any filter and start, `follow` returns the matching records of the tail, and a small backlog
-/// counts them exactly. This holds with unordered timestamps, deletions, maintenance and restarts.
+/// counts them exactly. Any few entities are those of the full list. This holds with unordered timestamps, deletions, maintenance and restarts.
 pub async fn follow_agrees_with_a_filtered_tail<P: Provider>(provider: &P) {
     let (mut kit, mut choices) = (Kit::open(provider).await, Choices(0));
     let ids = entities(&kit, &mut choices);
@@ -124,6 +130,11 @@ pub async fn follow_agrees_with_a_filtered_tail<P: Provider>(provider: &P) {
     for round in 0..3 {
         let deleted = choices.skewed(ids.len());
         kit.delete(&ids[deleted], Seq(heads[deleted] / 2)).await;
+        // Only its deletion remains of this entity.
+        let emptied = (0..).filter_map(|n| EntityId::new(KINDS[0], &format!("{round}-{n}")).ok());
+        let emptied = emptied.into_iter().find(|id| kit.shard(id) == SHARD).expect("an id");
+        kit.append(&emptied, 0, 1).await;
+        kit.delete(&emptied, Seq::MAX).await;
         let mut pending = Vec::new();
         for _ in 0..80 {
             let n = choices.skewed(ids.len());

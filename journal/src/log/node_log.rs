@@ -387,6 +387,18 @@ impl NodeLog {
         self.shared.env.offload(job).await.unwrap_or(Err(JournalError::Closed))
     }
 
+    /// Implements [`Journal::few_entities`](crate::Journal::few_entities).
+    pub(crate) async fn few_entities(
+        &self,
+        shard: ShardId,
+        filter: Filter,
+    ) -> Option<Vec<EntityId>> {
+        let (files, end) = (self.shared.files.clone(), self.end(shard).ok()?);
+        let job = move || super::read::sparse::few_entities(&files, (shard, end), &filter);
+        // The full listing needs no event, so it also works if one is damaged or in a failed tier.
+        self.shared.env.offload(job).await?.ok()?
+    }
+
     /// Returns an error if the shard does not exist or the log was shut down.
     fn check_shard(&self, shard: ShardId) -> Result<(), JournalError> {
         let shards = self.shards();

@@ -41,6 +41,7 @@ pages! {
     Postgres: "operating/postgres.md",
     Encryption: "operating/encryption.md",
     Export: "operating/export.md",
+    Sql: "operating/sql.md",
     Operations: "operating/operations.md",
     Configuration: "reference/configuration.md",
     AdminApi: "reference/admin-api.md",

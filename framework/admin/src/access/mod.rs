@@ -23,6 +23,8 @@ pub(crate) enum Access {
     Viewer,
     /// A user with the `payloads` permission.
     Payloads,
+    /// A user with the `send` permission.
+    Send,
     Operator,
     Admin,
     /// The admin role, for a change whose body is a file. The audit log records only its size.
@@ -38,17 +40,22 @@ impl Access {
             Self::Open => "open",
             Self::Metrics | Self::Viewer => "viewer",
             Self::Payloads => "payloads",
+            Self::Send => "send",
             Self::Operator => "operator",
             Self::Admin | Self::Upload | Self::Peer => "admin",
         }
     }
 
-    pub(crate) fn check(self, User { name, role, payloads, .. }: &User) -> Result<(), ApiError> {
+    pub(crate) fn check(self, user: &User) -> Result<(), ApiError> {
+        let User { name, role, payloads, send, .. } = user;
         let needed = match self {
             Self::Payloads | Self::Peer if !payloads => {
                 return Err(Forbidden.because(format!("{name} lacks the `payloads` permission")));
             }
-            Self::Open | Self::Metrics | Self::Viewer | Self::Payloads => Role::Viewer,
+            Self::Send if !send => {
+                return Err(Forbidden.because(format!("{name} lacks the `send` permission")));
+            }
+            Self::Open | Self::Metrics | Self::Viewer | Self::Payloads | Self::Send => Role::Viewer,
             Self::Operator => Role::Operator,
             Self::Admin | Self::Upload | Self::Peer => Role::Admin,
         };

@@ -1,7 +1,7 @@
 //! The tenant that a request is about.
 
 use axum::{extract::Query, http::Uri};
-use duractor::{EntityId, tenant::Tenant};
+use duractor::{EntityId, inspect::Cursor, tenant::Tenant};
 
 use crate::{
     api::{
@@ -52,6 +52,11 @@ impl Scope {
             }
             _ => Ok(named),
         }
+    }
+
+    /// Returns whether a scan must go on, because the user may not see where it has stopped.
+    pub(crate) fn hides(&self, position: &Cursor) -> bool {
+        self.is_limited && position.reveals_others(&self.or_default())
     }
 
     /// Returns the tenant in which keys are looked up.

@@ -31,6 +31,8 @@ struct Entry {
     role: String,
     #[serde(default)]
     payloads: bool,
+    #[serde(default)]
+    send: bool,
     token: Option<toml::Value>,
     token_sha256: Option<String>,
     certificate: Option<String>,
@@ -66,7 +68,8 @@ impl Users {
         if !settings.token.is_empty() {
             let credential = Credential::token(settings.token.expose())
                 .map_err(|why| AdminError::Setting { key: "admin.token", reason: why.into() })?;
-            let root = User { name: ROOT.into(), role: Role::Admin, payloads: true, tenant: None };
+            let (name, role) = (ROOT.into(), Role::Admin);
+            let root = User { name, role, payloads: true, send: true, tenant: None };
             users.0.insert(credential, root);
         }
         let path = &settings.users_file;
@@ -122,7 +125,8 @@ impl Users {
         }
         let tenant = entry.tenant.map(|name| name.trim().parse::<Tenant>()).transpose();
         let tenant = tenant.map_err(|error| error.to_string())?;
-        let user = User { name: name.to_owned(), role, payloads: entry.payloads, tenant };
+        let Entry { payloads, send, .. } = entry;
+        let user = User { name: name.to_owned(), role, payloads, send, tenant };
         for credential in credentials {
             match self.0.insert(credential, user.clone()) {
                 Some(other) if other != user => {

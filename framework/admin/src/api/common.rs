@@ -94,6 +94,9 @@ pub struct User {
     pub role: Role,
     /// Whether the user may read the payloads of events and states. No role includes this.
     pub payloads: bool,
+    /// Whether the user may send commands to entities. No role includes this.
+    #[serde(default)]
+    pub send: bool,
     /// The only tenant that the user may access, if the user is limited to one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]

@@ -7,11 +7,30 @@ use axum::{
     http::request::Parts,
 };
 use duractor::{EntityId, erasure::Erasure};
+use serde_json::{Map, Value};
 
 use crate::{access::Scope, audit::Change};
 
 /// Replacing a shorter key in a reason would also replace ordinary words and numbers.
 const MIN_KEY_BYTES: usize = 6;
+
+/// Removes the keys and the payloads from the fields of a request's body, and those keys from its
+/// reason.
+pub(super) fn conceal_fields(fields: &mut Map<String, Value>, reason: &mut String) {
+    let mut conceal = |key: &Value| {
+        if let Some(key) = key.as_str().filter(|key| key.len() >= MIN_KEY_BYTES) {
+            *reason = reason.replace(key, "<key>");
+        }
+    };
+    fields.retain(|_, value| !value.is_null());
+    if let Some(key) = fields.get_mut("key") {
+        conceal(&std::mem::replace(key, "<key>".into()));
+    }
+    if let Some(targets) = fields.get_mut("targets") {
+        targets.as_array().into_iter().flatten().for_each(|target| conceal(&target["key"]));
+        *targets = targets.as_array().map(Vec::len).into();
+    }
+}
 
 /// Replaces the key in a change to an entity with the id that its erasure has or would have.
 pub(super) async fn conceal_key(change: &mut Change, request: &mut Parts) {

@@ -15,7 +15,7 @@ use serde_json::{Map, Value, json};
 use tokio::time::Instant;
 
 use super::{
-    conceal::conceal_key,
+    conceal::{conceal_fields, conceal_key},
     record::{IfUnrecorded, run_recorded},
 };
 use crate::{
@@ -222,7 +222,7 @@ fn split_reason(body: &[u8]) -> Result<(String, String), ApiError> {
             && !reason.contains(char::is_control)
             && !is_blank
     };
-    let reason = match fields.remove("reason") {
+    let mut reason = match fields.remove("reason") {
         None => String::new(),
         Some(Value::String(reason)) if is_valid(&reason) => reason,
         Some(_) => {
@@ -232,5 +232,6 @@ fn split_reason(body: &[u8]) -> Result<(String, String), ApiError> {
             )));
         }
     };
+    conceal_fields(&mut fields, &mut reason);
     Ok((reason, if fields.is_empty() { String::new() } else { Value::Object(fields).to_string() }))
 }

@@ -1,30 +1,15 @@
 //! Exporting and importing events as JSON lines.
 
-use std::{
-    io::{self, Cursor},
-    time::Duration,
-};
+use std::io::Cursor;
 
-use axum::{
-    body::{Body, Bytes},
-    http::{header, request::Parts},
-    response::{IntoResponse, Response},
-};
+use axum::{body::Bytes, http::request::Parts, response::Response};
 use duractor::{
-    AskError, CommitStatus, Timestamp,
-    export::{Import, ImportBatch, ImportError, ImportStep, Marker, Selection},
-    tenant::Tenant,
+    AskError, CommitStatus,
+    export::{Import, ImportBatch, ImportError, ImportStep, Selection},
 };
-use futures_util::{
-    StreamExt,
-    stream::{self, BoxStream},
-};
-use tokio::time::Instant;
 
+use super::download::respond;
 use crate::{api::Imported, routes::prelude::*};
-
-/// How long an export may be silent before it sends a space, so that proxies keep it open.
-const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
 pub(super) fn register(registry: &mut Registry) {
     registry.add_for_tenants(Access::Payloads, routes!(export));
@@ -39,8 +24,10 @@ pub(super) fn register(registry: &mut Registry) {
     params(
         ("kind" = Option<Vec<String>>, Query, description = "Only these kinds"),
         ("key" = Option<String>, Query, description = "Only entities with this key"),
-        ("since_ms" = Option<u64>, Query, description = "Only events at or after this time"),
-        ("until_ms" = Option<u64>, Query, description = "Only events before this time")),
+        ("states" = Option<bool>, Query, description = "The current states instead of the events"),
+        ("since_ms" = Option<String>, Query,
+            description = "Only events at or after this time, or after one such as `24h` ago"),
+        ("until_ms" = Option<String>, Query, description = "Only events before this time")),
     responses((status = OK, description = "The lines", body = String,
         content_type = "application/x-ndjson")))]
 async fn export(
@@ -51,6 +38,11 @@ async fn export(
     request: Parts,
 ) -> Result<Response, ApiError> {
     let selection = scope.tenant.into_iter().fold(Selection::default(), Selection::tenant);
+    let has = |wanted: &str| parameters.iter().any(|(name, _)| name == wanted);
+    if has("states") && (has("since_ms") || has("until_ms")) {
+        return Err(ErrorCode::InvalidRequest.because("an export of states has no time filter"));
+    }
+    let select = |selection, parameter| select(&context, selection, parameter);
     let selection = parameters.into_iter().try_fold(selection, select)?;
     let chunks = context.node()?.export(selection).await.map_err(|error| match error {
         AskError::UnknownCommand { kind, .. } => ErrorCode::NotFound
@@ -73,69 +65,23 @@ async fn export_divergent(
     Ok(respond(context, user, request, chunks))
 }
 
-fn respond(
-    context: Shared,
-    user: User,
-    request: Parts,
-    chunks: BoxStream<'static, Result<Bytes, AskError>>,
-) -> Response {
-    tracing::info!(user = user.name, "exporting events");
-    let download = Download { context, request, limited_to: user.tenant, chunks: Some(chunks) };
-    let body = stream::try_unfold(download, |mut download| async move {
-        Ok::<_, io::Error>(download.next().await?.map(|chunk| (chunk, download)))
-    });
-    ([(header::CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(body)).into_response()
-}
-
-fn select(selection: Selection, (name, value): (String, String)) -> Result<Selection, ApiError> {
+fn select(
+    context: &Shared,
+    selection: Selection,
+    (name, value): (String, String),
+) -> Result<Selection, ApiError> {
     let invalid = |why: &str| ErrorCode::InvalidRequest.because(format!("{name:?} {why}"));
-    let time = || value.parse().map(Timestamp).map_err(|_| invalid("must be a number"));
+    let time = || context.time(&name, &value);
     match name.as_str() {
         "kind" => Ok(selection.kind(&value)),
         "key" => Ok(selection.key(&value)),
+        "states" if value == "true" => Ok(selection.states()),
+        "states" => Err(invalid("must be `true`, or be left out")),
         "since_ms" => Ok(selection.since(time()?)),
         "until_ms" => Ok(selection.until(time()?)),
-        _ => Err(invalid("is not one of the parameters tenant, kind, key, since_ms and until_ms")),
-    }
-}
-
-struct Download {
-    context: Shared,
-    request: Parts,
-    /// The tenant to which the user was limited when the export began.
-    limited_to: Option<Tenant>,
-    /// `None` after a failure.
-    chunks: Option<BoxStream<'static, Result<Bytes, AskError>>>,
-}
-
-impl Download {
-    /// Returns the next part of the response. After a failure, that is a line with the cause, and
-    /// then an error, which breaks the connection so that no client takes the response as complete.
-    async fn next(&mut self) -> io::Result<Option<Bytes>> {
-        let Some(chunks) = &mut self.chunks else {
-            // Let the server send the cause first.
-            tokio::task::yield_now().await;
-            return Err(io::Error::other("the export failed"));
-        };
-        let started = Instant::now();
-        let error = loop {
-            let user = self.context.policy().users.authenticate(&self.request);
-            if !user.is_ok_and(|user| user.payloads && user.tenant == self.limited_to) {
-                break "the credentials were revoked".to_owned();
-            }
-            if self.context.stopping.get().is_some() {
-                break "this node is stopping; use another node".to_owned();
-            }
-            match chunks.next().await {
-                None => return Ok(None),
-                Some(Err(error)) => break error.to_string(),
-                Some(Ok(lines)) if !lines.is_empty() => return Ok(Some(lines)),
-                Some(Ok(_)) if started.elapsed() >= KEEP_ALIVE => return Ok(Some(" ".into())),
-                Some(Ok(_)) => {}
-            }
-        };
-        self.chunks = None;
-        Ok(Some(Marker::Failed { error }.to_line().into()))
+        _ => Err(invalid(
+            "is not one of the parameters tenant, kind, key, states, since_ms and until_ms",
+        )),
     }
 }
 

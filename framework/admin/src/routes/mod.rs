@@ -5,6 +5,7 @@ mod backup;
 mod change;
 mod diagnostics;
 mod directory;
+mod download;
 mod encryption;
 mod entities;
 mod events;

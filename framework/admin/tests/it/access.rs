@@ -14,6 +14,9 @@ fn allowed(method: &str, path: &str) -> &'static [&'static str] {
         }
         "get" if ends_with(&["{key}/state", "{key}/events"]) => &["payloads"],
         "get" if ends_with(&["/export", "/query/events", "/divergent"]) => &["payloads"],
+        _ if ends_with(&["/states/{kind}", "/rows"]) => &["payloads"],
+        // No role includes the permission to send.
+        "post" if ends_with(&["/{command}"]) => &[],
         "post"
             if ends_with(&["/import", "/rollback-check", "/switchover", "/promote", "/follow"]) =>
         {

@@ -3,7 +3,7 @@
 use crate::prelude::*;
 
 const ACME: Option<&str> = Some("acme-token");
-const ACME_USER: &str = "[[user]]\nname = 'ann'\nrole = 'admin'\npayloads = true\n\
+const ACME_USER: &str = "[[user]]\nname = 'ann'\nrole = 'admin'\npayloads = true\nsend = true\n\
                          token = 'acme-token'\ntenant = 'acme'\n";
 
 /// Starts a node on which three tenants each have the entity `k`, with the tenant's name as its note.
@@ -23,7 +23,9 @@ async fn start() -> Served {
 /// Returns whether a tenant's user may call a route. This is written independently of the document.
 fn is_tenant_aware(path: &str) -> bool {
     let path = path.trim_start_matches("/api/v1");
-    ["/entities", "/query/", "/schemas/", "/tenants"].iter().any(|start| path.starts_with(start))
+    ["/entities", "/query/", "/schemas/", "/tenants", "/tables", "/states/", "/commands/"]
+        .iter()
+        .any(|start| path.starts_with(start))
         || ["/export", "/import", "/whoami", "/workflows", "/openapi.json"].contains(&path)
 }
 
@@ -37,7 +39,8 @@ async fn tenant_user_reaches_nothing_of_other_tenants() {
     paths.sort_by_key(|(_, item)| item["get"].is_null());
     for (template, item) in paths {
         let path = |tenant| {
-            let path = template.replace("{kind}", "notes").replace("{tenant}", tenant);
+            let path = template.replace("{kind}", "notes").replace("{table}", "notes");
+            let path = path.replace("{tenant}", tenant);
             let segments = path.split('/').map(|it| if it.starts_with('{') { "k" } else { it });
             segments.collect::<Vec<_>>().join("/")
         };
@@ -65,6 +68,9 @@ async fn tenant_user_reaches_nothing_of_other_tenants() {
     ] {
         assert_eq!(served.get_as(ACME, path).await.status, status, "{path}");
     }
+    let targets = json!([{ "tenant": "globex", "key": "k", "fields": "hello" }]);
+    let send = json!({ "reason": "r", "name": "n", "targets": targets });
+    assert_eq!(served.post_as(ACME, "/api/v1/commands/notes/Note", send).await.status, 403);
     let erase_other = served.post_as(ACME, "/api/v1/tenants/globex/erase", json!({})).await;
     assert_eq!(erase_other.status, 403);
     let tenants = served.get("/api/v1/tenants").await["tenants"].clone();

@@ -24,6 +24,9 @@ pub(crate) struct NewUser {
     /// Also let the user read the payloads of events and states
     #[arg(long)]
     payloads: bool,
+    /// Also let the user send commands to entities
+    #[arg(long)]
+    send: bool,
     /// Limit the user to the entities of this tenant
     #[arg(long, value_name = "NAME")]
     tenant: Option<Tenant>,
@@ -54,8 +57,9 @@ impl NewUser {
         let role = name(self.role);
         let value = quote(value);
         let payloads = if self.payloads { "payloads = true\n" } else { "" };
+        let send = if self.send { "send = true\n" } else { "" };
         let tenant = self.tenant.as_ref().map(|tenant| format!("tenant = \"{tenant}\"\n"));
-        let rights = format!("role = \"{role}\"\n{payloads}{}", tenant.unwrap_or_default());
+        let rights = format!("role = \"{role}\"\n{payloads}{send}{}", tenant.unwrap_or_default());
         format!("[[user]]\nname = {user}\n{rights}{credential} = {value}\n")
     }
 

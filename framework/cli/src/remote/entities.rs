@@ -5,7 +5,8 @@ use std::io::{IsTerminal, stdin};
 use clap::{Args, Subcommand, builder::NonEmptyStringValueParser};
 use duractor::tenant::Tenant;
 use duractor_admin::api::{
-    Deleted, EntityEvent, EntityEvents, EntityState, EntitySummary, KeyPage, KindSchemas, Kinds,
+    Commands, Deleted, EntityEvent, EntityEvents, EntityState, EntitySummary, KeyPage, KindSchemas,
+    Kinds, StatePage,
 };
 
 use super::{
@@ -37,7 +38,18 @@ pub(crate) enum EntitiesCommand {
         #[command(flatten)]
         paging: Paging,
     },
-    /// Show where an entity runs, and its pending deliveries and reminders
+    /// List a kind's states, in all tenants unless you name one; needs the payloads permission
+    States {
+        #[command(flatten)]
+        kind: Kind,
+        #[command(flatten)]
+        scope: InTenant,
+        #[command(flatten)]
+        paging: Paging,
+    },
+    /// List the commands that can be sent to a kind, with the JSON Schemas of their fields
+    Commands(Kind),
+    /// Show where an entity runs, and its pending deliveries, reminders and calls
     Show(Entity),
     /// Print an entity's state as JSON; needs the payloads permission
     State {
@@ -46,7 +58,7 @@ pub(crate) enum EntitiesCommand {
         /// Print the state just after the event with this sequence number
         #[arg(long)]
         seq: Option<u64>,
-        /// Print the state at this time, such as 2025-03-01T12:00:00Z
+        /// Print the state at this time, such as 24h or 2025-03-01T12:00:00Z
         #[arg(long, conflicts_with = "seq", value_parser = parse_time)]
         time: Option<u64>,
     },
@@ -118,6 +130,9 @@ pub(crate) struct Range {
     /// Show the page that ends with the newest event
     #[arg(long, conflicts_with_all = ["from", "before", "all"])]
     newest: bool,
+    /// Also list the events that Duractor writes for itself, such as those of deliveries
+    #[arg(long)]
+    internal: bool,
     #[command(flatten)]
     size: PageSize,
 }
@@ -140,6 +155,12 @@ impl Page for KeyPage {
     }
 }
 
+impl Page for StatePage {
+    fn extent(&self) -> Extent<'_> {
+        Extent { rows: self.states.len(), next: self.next.clone(), skipped: &[] }
+    }
+}
+
 impl Page for EntityEvents {
     const CURSOR: &str = "from";
 
@@ -158,6 +179,17 @@ impl Remote<'_> {
             EntitiesCommand::Keys { kind: Kind { kind }, scope, paging } => {
                 let route = Route::api("entities").segment(&kind).query("tenant", scope.tenant);
                 self.show_pages(route, paging, show_keys).await
+            }
+            EntitiesCommand::States { kind: Kind { kind }, scope, paging } => {
+                let route = Route::api("states").segment(&kind).query("tenant", scope.tenant);
+                self.show_pages(route, paging, show_states).await
+            }
+            EntitiesCommand::Commands(Kind { kind }) => {
+                self.show(Route::api("commands").segment(&kind), |out, it: &Commands| {
+                    let rows = it.commands.iter().chain(&it.definitions);
+                    out.table(["NAME", "SCHEMA"], rows.map(|it| row![it.0, it.1]), "No commands.");
+                })
+                .await
             }
             EntitiesCommand::Show(entity) => self.show(entity.route(&[]), show_summary).await,
             EntitiesCommand::State { entity, seq, time } => {
@@ -199,12 +231,12 @@ impl Remote<'_> {
     /// Prints a route below an entity that pages by sequence number, forwards or backwards.
     pub(super) async fn show_range<T: Page>(
         &self,
-        Range { entity, from, before, newest, size }: Range,
+        Range { entity, from, before, newest, internal, size }: Range,
         below: &str,
         previous: fn(&T) -> Option<u64>,
         show: impl Fn(&Output, &[T]),
     ) -> Result {
-        let route = entity.route(&[below]);
+        let route = entity.route(&[below]).query("internal", internal.then_some(true));
         if before.is_none() && !newest {
             let paging = Paging { after: from.map(|seq| seq.to_string()), size };
             return self.show_pages(route, paging, show).await;
@@ -244,6 +276,14 @@ fn show_keys(out: &Output, pages: &[KeyPage]) {
     }
 }
 
+fn show_states(out: &Output, pages: &[StatePage]) {
+    let rows = pages.iter().flat_map(|page| &page.states).map(|it| {
+        let state = it.error.as_ref().map_or(it.state.to_string(), |error| format!("({error})"));
+        row![tenant_name(it.tenant.as_ref()), it.key, it.revision, state]
+    });
+    out.table(["TENANT", "KEY", "REVISION", "STATE"], rows, "No entities.");
+}
+
 fn show_summary(out: &Output, it: &EntitySummary) {
     let quarantine = it.quarantine.as_ref();
     let quarantine = quarantine.map(|it| format!("since {}: {}", time(it.since_ms), it.reason));
@@ -278,6 +318,19 @@ fn show_summary(out: &Output, it: &EntitySummary) {
         let rows = it.reminders.iter().map(|it| row![it.name, time(it.due_ms), it.command]);
         out.line("");
         out.table(["REMINDER", "DUE", "COMMAND"], rows, "");
+    }
+    if !it.calls.is_empty() {
+        let rows = it.calls.iter().map(|it| {
+            row![
+                it.number,
+                it.activity,
+                time(it.since_ms),
+                it.failures,
+                optional(it.last_error.as_ref())
+            ]
+        });
+        out.line("");
+        out.table(["CALL", "ACTIVITY", "CREATED", "FAILURES", "LAST ERROR"], rows, "");
     }
     it.error.iter().for_each(|error| out.note(format!("warning: {error}")));
 }

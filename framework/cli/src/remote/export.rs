@@ -9,16 +9,13 @@ use std::{
 
 use axum::body::Body;
 use clap::Args;
-use duractor::{
-    export::{MAX_LINE_BYTES, Marker},
-    tenant::Tenant,
-};
+use duractor::{export::Marker, tenant::Tenant};
 use flate2::{Compression, write::GzEncoder};
 use indicatif::ProgressBar;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::Remote;
+use super::{Remote, lines::Lines};
 use crate::{
     client::{Client, Route},
     connection::Connection,
@@ -45,12 +42,15 @@ pub(crate) struct Export {
     /// Like --key, and also works with --cert
     #[arg(long, value_name = "KEY")]
     entity_key: Option<String>,
-    /// Only events at or after this time, such as 2025-03-01T12:00:00Z or 2025-03-01
+    /// Only events at or after this time, such as 24h, 2025-03-01 or 2025-03-01T12:00:00Z
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     since: Option<u64>,
     /// Only events before this time
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     until: Option<u64>,
+    /// Write each entity's current state instead of its events; this cannot be imported
+    #[arg(long, conflicts_with_all = ["since", "until", "divergent"])]
+    states: bool,
     /// Create this file once the export is complete, instead of printing
     #[arg(long, short, value_name = "FILE")]
     output: Option<PathBuf>,
@@ -90,6 +90,7 @@ impl Export {
         let route = self.kind.iter().fold(route, |it, kind| it.query("kind", Some(kind)));
         let route = route.query("key", key).query("tenant", self.tenant.as_ref());
         let route = route.query("since_ms", self.since).query("until_ms", self.until);
+        let route = route.query("states", self.states.then_some(true));
         match self.output.as_deref().filter(|path| *path != Path::new("-")) {
             Some(path) => self.save(&remote, route, path).await,
             None => self.print(&remote, route).await,
@@ -103,6 +104,7 @@ impl Export {
         }
         let bar = progress_bar(!remote.out.json && !is_terminal);
         match download(&remote.client, route, (io::stdout(), self.gzip), bar).await {
+            Ok(0) if self.states => remote.out.note("no matching entities"),
             Ok(0) => remote.out.note("no matching events"),
             Ok(_) => {}
             // The reader chose to stop reading.
@@ -181,38 +183,26 @@ async fn download(
 /// Copies whole lines up to the end marker.
 async fn copy(
     client: &Client,
-    mut body: Body,
+    body: Body,
     file: &mut dyn Write,
     bar: &ProgressBar,
 ) -> std::result::Result<u64, Stop> {
-    let mut line = Vec::new();
+    let mut response = Lines::new(client, body);
     let mut shards = 0;
     let mut lines = 0_u64;
     loop {
-        let bytes = client.next_bytes(&mut body).await.map_err(|cause| incomplete(&cause))?;
-        for piece in bytes.split_inclusive(|byte| *byte == b'\n') {
-            line.extend_from_slice(if line.is_empty() { piece.trim_ascii_start() } else { piece });
-            if line.len() > MAX_LINE_BYTES + 1 {
-                return Err(incomplete("the response has a line that is too long"));
-            }
-            if !line.ends_with(b"\n") {
-                continue;
-            }
-            let is_marker = line.starts_with(b"{\"export\"");
-            let marker = is_marker.then(|| serde_json::from_slice::<Marker>(&line).ok()).flatten();
-            write_line(file, &line).map_err(Stop::Write)?;
-            match marker {
-                Some(Marker::Start { shards: count, .. }) => shards = count,
-                Some(Marker::End { .. }) => return Ok(lines),
-                Some(Marker::Failed { error }) => return Err(incomplete(&error)),
-                _ => lines += 1,
-            }
-            if lines % 256 == 1 && !bar.is_hidden() {
-                bar.set_length(u64::from(shards) * STEPS);
-                bar.set_position(position(&line, shards).unwrap_or_default());
-                bar.set_message(format!("exported {lines} records"));
-            }
-            line.clear();
+        let (line, marker) = response.next().await.map_err(|cause| incomplete(&cause))?;
+        write_line(file, line).map_err(Stop::Write)?;
+        match marker {
+            Some(Marker::Start { shards: count, .. }) => shards = count,
+            Some(Marker::End { .. }) => return Ok(lines),
+            Some(Marker::Failed { error }) => return Err(incomplete(&error)),
+            _ => lines += 1,
+        }
+        if lines % 256 == 1 && !bar.is_hidden() {
+            bar.set_length(u64::from(shards) * STEPS);
+            bar.set_position(position(line, shards).unwrap_or_default());
+            bar.set_message(format!("exported {lines} records"));
         }
     }
 }

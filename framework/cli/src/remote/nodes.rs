@@ -76,6 +76,7 @@ impl Remote<'_> {
                 ("User", user.name.clone()),
                 ("Role", user.role.to_string()),
                 ("May read payloads", yes_no(user.payloads).to_owned()),
+                ("May send commands", yes_no(user.send).to_owned()),
                 ("Tenant", user.tenant.as_ref().map_or("(all)", |it| it.as_str()).to_owned()),
             ]);
         })

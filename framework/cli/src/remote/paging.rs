@@ -9,6 +9,8 @@ use crate::{client::Route, failure::Result, output::Output};
 
 /// People get at least this many rows, even if a scan returns them in many small pages.
 const SCREENFUL: usize = 100;
+/// The size of a page if all are read.
+const LARGE_PAGE: usize = 1_000;
 /// A table is printed once it has this many rows, so that memory use is bounded.
 const MAX_TABLE_ROWS: usize = 10_000;
 
@@ -23,7 +25,7 @@ pub(crate) struct Paging {
 
 #[derive(Args, Default)]
 pub(crate) struct PageSize {
-    /// The size of a page [default: 100]
+    /// The size of a page [default: 100, or 1000 with --all]
     #[arg(long)]
     pub(super) limit: Option<usize>,
     /// Read all pages; with --json, each is one line
@@ -55,14 +57,22 @@ impl Remote<'_> {
         show: impl Fn(&Output, &[T]),
     ) -> Result {
         let out = self.out;
-        let route = route.query("limit", limit);
+        // Each page counts against the API's rate limit.
+        let mut size = limit.or(all.then_some(LARGE_PAGE));
         let enough = if out.json || limit.is_some() { 1 } else { SCREENFUL };
         let mut pages = Vec::new();
         let mut rows = 0;
         let mut has_printed = false;
         loop {
-            let page = route.clone().query(T::CURSOR, cursor.as_ref());
-            let reply = self.client.get::<T>(page).await?;
+            let page = route.clone().query("limit", size).query(T::CURSOR, cursor.as_ref());
+            let reply = match self.client.get::<T>(page).await {
+                // The node's `admin.max_page` may be lower.
+                Err(failure) if failure.code == "invalid-request" && size != limit => {
+                    size = limit;
+                    continue;
+                }
+                reply => reply?,
+            };
             let page = reply.value.extent();
             let previous = cursor;
             cursor = page.next.filter(|next| Some(next) != previous.as_ref());

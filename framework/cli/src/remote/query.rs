@@ -49,7 +49,7 @@ pub(crate) struct Query {
     /// Only entities of this tenant [default: all tenants]
     #[arg(long)]
     tenant: Option<Tenant>,
-    /// Only events at or after this time, such as 2025-03-01T12:00:00Z or 2025-03-01
+    /// Only events at or after this time, such as 24h, 2025-03-01 or 2025-03-01T12:00:00Z
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     since: Option<u64>,
     /// Only events before this time

@@ -121,12 +121,20 @@ pub(crate) fn config(dir: &TempDir, settings: &[(&str, &str)]) -> Config {
 }
 
 pub(crate) async fn standalone(settings: &[(&str, &str)]) -> Served {
+    standalone_with(settings, |builder| builder).await
+}
+
+/// Like [`standalone`], with an addition to the node.
+pub(crate) async fn standalone_with(
+    settings: &[(&str, &str)],
+    add: impl FnOnce(NodeBuilder) -> NodeBuilder,
+) -> Served {
     let dir = tempfile::tempdir().unwrap();
     let config = config(&dir, settings);
     // The default segments are too large to compare quickly.
     let journal = LogJournal::open(config.log_config(), Env::production()).await.unwrap();
     let builder = Node::builder(&config.node.data_dir).journal(journal);
-    Served::start(dir, config, builder).await
+    Served::start(dir, config, add(builder)).await
 }
 
 /// Starts three nodes with certificates from `duractor certs`, and waits until they are balanced.
@@ -195,6 +203,23 @@ impl Served {
 
     pub(crate) async fn run(&self, arguments: &str) -> Ran {
         finish(&mut self.command(arguments)).await
+    }
+
+    /// Like [`run`](Self::run), with a last argument that may have spaces.
+    pub(crate) async fn run_with(&self, arguments: &str, last: &str) -> Ran {
+        finish(self.command(arguments).arg(last)).await
+    }
+
+    /// Runs a query, and returns its rows as arrays.
+    pub(crate) async fn rows(&self, query: &str) -> Value {
+        let ran = self.run_with("sql --json", query).await.exits(0);
+        let row = |line: &str| {
+            let row: serde_json::Map<_, _> = serde_json::from_str(line).unwrap();
+            let mut cells = Vec::from_iter(row);
+            cells.sort_by_key(|(name, _)| line.find(&format!("{}:", json!(name))));
+            Value::from_iter(cells.into_iter().map(|(_, value)| value))
+        };
+        ran.stdout.lines().map(row).collect()
     }
 
     /// Adds a note, and returns how many the entity has.

@@ -32,6 +32,7 @@ mod writer;
 mod store;
 
 mod reader;
+mod table;
 
 mod sink;
 

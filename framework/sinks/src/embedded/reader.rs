@@ -26,6 +26,12 @@ impl Versions {
         self.0.lock()
     }
 
+    /// Returns the version that readers see, or else the one that they wait for.
+    pub(super) fn current(&self) -> Option<Arc<Store>> {
+        let stores = self.stores();
+        stores.values().rev().find(|it| it.is_active()).or(stores.values().next_back()).cloned()
+    }
+
     /// Adds a version, and forgets those of a node that has shut down.
     pub(super) fn add(&self, store: Arc<Store>) -> Result<()> {
         let mut stores = self.stores();

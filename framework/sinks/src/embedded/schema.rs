@@ -96,7 +96,7 @@ type Derive = dyn Fn(&dyn Any, &mut Vec<Derived>) -> Result<()> + Send + Sync;
 
 #[derive(Clone)]
 enum Role {
-    Table { decode: fn(&[u8]) -> postcard::Result<Box<dyn Any>> },
+    Table { decode: fn(&[u8]) -> postcard::Result<Box<dyn Any>>, shape: fn() -> Shape },
     Derived { table: Space, derive: Arc<Derive> },
 }
 
@@ -118,7 +118,7 @@ impl Schema {
                 (row, []) => Ok(Box::new(row) as Box<dyn Any>),
                 _ => Err(postcard::Error::DeserializeBadEncoding),
             };
-            self.spaces.push((Source::table::<R>(), Role::Table { decode }));
+            self.spaces.push((Source::table::<R>(), Role::Table { decode, shape: Shape::of::<R> }));
             self.spaces.len() as Space
         })
     }
@@ -177,10 +177,19 @@ impl Schema {
         self.spaces.iter().zip(1..).filter(move |((_, role), _)| is_table(role)).map(|(_, at)| at)
     }
 
+    /// Returns the space, the type name and the shape of each table's rows.
+    pub(super) fn row_types(&self) -> impl Iterator<Item = (Space, &'static str, Shape)> {
+        self.spaces.iter().zip(1..).filter_map(|((source, role), space)| match role {
+            Role::Table { shape, .. } => Some((space, source.name, shape())),
+            Role::Derived { .. } => None,
+        })
+    }
+
     /// Returns the index entries and amounts of an encoded row. Decoding it here ensures that every
     /// stored row can be read.
     pub(super) fn derive(&self, space: Space, row: &[u8]) -> Result<Vec<Derived>> {
-        let Some((source, Role::Table { decode })) = self.spaces.get(usize::from(space) - 1) else {
+        let Some((source, Role::Table { decode, .. })) = self.spaces.get(usize::from(space) - 1)
+        else {
             return Err(layout::malformed());
         };
         let row = decode(row).map_err(|error| {

@@ -7,7 +7,7 @@ use std::{
 
 use duractor::{
     encryption::KeyUsage,
-    projection::{Batch, Resume, Sink, SinkError, Worker},
+    projection::{Batch, Resume, Sink, SinkError, SinkTable, Worker},
     query::{Action, Change},
 };
 use parking_lot::Mutex;
@@ -21,6 +21,7 @@ use super::{
     schema::{Index, Schema, Total},
     state::Basis,
     store::{Store, lost},
+    table::Table,
 };
 
 const DEFAULT_CACHE_BYTES: usize = 32 << 20;
@@ -173,6 +174,16 @@ impl<V: Send + 'static> Sink<V> for EmbeddedSink<V> {
 
     fn key_usage(&self) -> Vec<KeyUsage> {
         self.store.lock().iter().filter_map(|store| store.key_usage()).collect()
+    }
+
+    fn tables(&self) -> Vec<Arc<dyn SinkTable>> {
+        let own = self.store.lock().clone();
+        let current = self.versions.current().zip(own).filter(|(it, own)| Arc::ptr_eq(it, own));
+        let Some((store, _)) = current else { return Vec::new() };
+        let table = |(space, path, shape)| -> Arc<dyn SinkTable> {
+            Arc::new(Table { store: store.clone(), space, path, shape })
+        };
+        self.schema.row_types().map(table).collect()
     }
 }
 

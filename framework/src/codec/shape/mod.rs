@@ -1,5 +1,6 @@
 //! Shapes: descriptions of encoded types, traced from their `Deserialize` implementations.
 
+pub(crate) mod columns;
 pub(crate) mod compare;
 pub(super) mod json_schema;
 pub(crate) mod layout;

@@ -1,5 +1,6 @@
 //! Rendering of encoded values as JSON, using only their shape.
 
+use data_encoding::HEXLOWER;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -62,6 +63,15 @@ impl Shape {
         self.render(encoding, bytes, |reader, root| reader.compound(root, Reader::field))
     }
 
+    /// Like [`fields_to_json`](Self::fields_to_json), for people: bytes become `0x` and their digits.
+    pub(crate) fn fields_to_readable(&self, payload: &[u8]) -> Rendered {
+        let (encoding, bytes) = Encoding::of(payload);
+        self.render(encoding, bytes, |reader, root| {
+            reader.shows_hex = true;
+            reader.compound(root, Reader::field)
+        })
+    }
+
     /// Renders a reply, without its tag.
     pub(crate) fn reply_to_json(&self, payload: &[u8]) -> Rendered {
         let (encoding, bytes) = Encoding::of(payload);
@@ -72,8 +82,16 @@ impl Shape {
         let budget = rest.len().saturating_mul(VALUES_PER_BYTE).saturating_add(SPARE_VALUES);
         let mut rendered = Ok(Value::Null);
         nesting::retry(&mut |stack| {
-            let mut reader =
-                Reader { shape: self, encoding, rest, budget, depth: 0, stack, had_stack: true };
+            let mut reader = Reader {
+                shape: self,
+                encoding,
+                rest,
+                budget,
+                depth: 0,
+                stack,
+                had_stack: true,
+                shows_hex: false,
+            };
             rendered = read(&mut reader, &self.root).and_then(|value| match reader.rest.len() {
                 0 => Ok(value),
                 rest => Err(malformed(format!("{rest} trailing bytes"))),
@@ -93,6 +111,7 @@ struct Reader<'a> {
     stack: Stack,
     /// Whether the stack was large enough.
     had_stack: bool,
+    shows_hex: bool,
 }
 
 type Read<'a> = fn(&mut Reader<'a>, &'a Type) -> Rendered;
@@ -140,6 +159,7 @@ impl<'a> Reader<'a> {
         match self.shape.resolve(ty) {
             Type::Option(inner) if self.take::<bool>()? => self.value(inner),
             Type::Option(_) => Ok(Value::Null),
+            Type::Seq(item) if self.shows_hex && **item == Type::U8 => self.primitive(&Type::Bytes),
             Type::Seq(item) => (0..self.take::<usize>()?).map(|_| self.value(item)).collect(),
             Type::Map(key, value) => self.map(key, value),
             Type::Enum(variants) => {
@@ -190,6 +210,9 @@ impl<'a> Reader<'a> {
             Type::F32 => self.number::<f32>(),
             Type::F64 => self.number::<f64>(),
             Type::Char | Type::String => self.plain::<&str>(),
+            Type::Bytes if self.shows_hex => {
+                Ok(format!("0x{}", HEXLOWER.encode(self.take()?)).into())
+            }
             Type::Bytes => self.plain::<&[u8]>(),
             Type::Uuid => {
                 let bytes = self.take::<&[u8]>()?.try_into().map_err(malformed)?;

@@ -17,6 +17,7 @@ use super::{
     line::{Exported, FORMAT, Marker},
     metered::{Lines, metered},
     read::WHOLE,
+    states::StateLines,
     wire::{Filter, Item, Piece, Query, TIMEOUT, ask, decode, malformed},
 };
 use crate::{
@@ -28,38 +29,49 @@ use crate::{
 /// The events to export. The default is all events of the application's kinds, in all tenants.
 #[derive(Debug, Clone, Default)]
 #[must_use]
-pub struct Selection(Filter, Option<Tenant>);
+pub struct Selection {
+    filter: Filter,
+    tenant: Option<Tenant>,
+    has_states: bool,
+}
 
 impl Selection {
     /// Selects the entities of this kind, in addition to other selected kinds.
     pub fn kind(mut self, kind: impl Into<String>) -> Self {
-        self.0.kinds.push(kind.into());
+        self.filter.kinds.push(kind.into());
         self
     }
 
     /// Selects only the entities of this tenant.
     pub fn tenant(mut self, tenant: Tenant) -> Self {
-        self.1 = Some(tenant);
+        self.tenant = Some(tenant);
         self
     }
 
     /// Selects only the entities with this key in the selected [`tenant`](Self::tenant), or else in
     /// the default tenant.
     pub fn key(mut self, key: impl Into<String>) -> Self {
-        self.0.key = Some(key.into());
+        self.filter.key = Some(key.into());
         self
     }
 
     /// Selects only the events at or after this time.
     pub fn since(mut self, time: Timestamp) -> Self {
-        self.0.since = Some(time);
+        self.filter.since = Some(time);
         self
     }
 
     /// Selects only the events before this time.
     pub fn until(mut self, time: Timestamp) -> Self {
-        self.0.until = Some(time);
+        self.filter.until = Some(time);
         self
+    }
+
+    /// Exports the current states instead of the events, like [`Node::states`](crate::Node::states).
+    /// Workflows have none, and [`since`](Self::since) and [`until`](Self::until) have no effect. Such
+    /// an export cannot be imported.
+    pub fn states(self) -> Self {
+        Self { has_states: true, ..self }
     }
 }
 
@@ -84,7 +96,7 @@ struct Exporter {
 /// Starts an export. See [`Node::export`](crate::Node::export).
 pub(crate) async fn export(
     shared: Arc<NodeContext>,
-    Selection(mut filter, tenant): Selection,
+    Selection { mut filter, tenant, has_states }: Selection,
 ) -> Result<BoxStream<'static, Result<Bytes, AskError>>, AskError> {
     let schemas = Arc::new(StoredSchemas::of(&shared).await?);
     let tenant = tenant.or_else(|| filter.key.as_ref().map(|_| Tenant::DEFAULT));
@@ -103,6 +115,21 @@ pub(crate) async fn export(
         }
     }
     let start = first_line(&shared);
+    let budget = shared.memory.streams.clone();
+    if has_states {
+        let mut wanted = filter.entities(tenant.as_ref());
+        if wanted.kinds.is_empty() {
+            let kinds = schemas.kinds().into_iter().filter(|it| shared.registry(it).is_some());
+            wanted.kinds = kinds.map(str::to_owned).collect();
+        }
+        let workflows = schemas.workflows();
+        wanted.kinds.retain(|kind| !workflows.contains(&&**kind));
+        if wanted.kinds.is_empty() {
+            return Err(AskError::unknown_command(&filter.kinds.join(", "), "(export)"));
+        }
+        let lines = StateLines::new(shared, schemas, wanted);
+        return Ok(stream::iter([Ok(start)]).chain(metered(budget, lines)).boxed());
+    }
     let scan = pieces.is_empty().then_some((ShardId(0), None));
     let exporter = Exporter {
         shared,
@@ -116,7 +143,6 @@ pub(crate) async fn export(
         pieces,
         lines: Some(0),
     };
-    let budget = exporter.shared.memory.streams.clone();
     Ok(stream::iter([Ok(start)]).chain(metered(budget, exporter)).boxed())
 }
 
@@ -247,9 +273,8 @@ fn format(
     let kind = entity.kind();
     let key = entity.local_key();
     let version = item.version;
-    let mut line =
-        Exported { kind, key, seq: item.seq.0, at_ms: item.at.0, version, ..Exported::default() };
-    line.tenant = entity.tenant();
+    let mut line = Exported { kind, key, seq: item.seq.0, at_ms: item.at.0, ..Exported::default() };
+    (line.tenant, line.version) = (entity.tenant(), Some(version));
     if let Some(event) = &item.event {
         let shape = schemas.event_shape(kind, &event.name, version);
         line.name = Some(&event.name);

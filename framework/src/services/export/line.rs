@@ -54,7 +54,7 @@ impl Marker {
     }
 }
 
-/// An event or snapshot as it is exported.
+/// An event, a snapshot or a state as it is exported.
 #[derive(Serialize, Default)]
 pub(super) struct Exported<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -67,7 +67,8 @@ pub(super) struct Exported<'a> {
     pub(super) at_ms: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) name: Option<&'a str>,
-    pub(super) version: u16,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) version: Option<u16>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) payload: Option<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -165,7 +166,9 @@ pub(super) fn parse<'a>(text: &'a str, into: Option<&Tenant>) -> Result<Parsed<'
     let name = typed(fields.name, "name", "a string")?;
     let of_event = [fields.name, fields.payload, fields.payload_hex];
     match (fields.snapshot_hex, fields.state) {
-        (None, Some(_)) => Err("a snapshot needs `snapshot_hex`; `state` alone is not enough"),
+        (None, Some(_)) => Err(
+            "a snapshot needs `snapshot_hex`; `state` alone is not enough, so an export of states cannot be imported",
+        ),
         (None, None) if name.is_none() => Err("`name`, the name of the event, is missing"),
         (Some(_), _) if of_event.iter().any(Option::is_some) => {
             Err("a line is either an event, with `name`, or a snapshot, with `snapshot_hex`")

@@ -18,9 +18,11 @@ use crate::{
 const CHUNK_BYTES: usize = 64 << 10;
 
 /// The producer of an export's lines.
-pub(super) trait Lines: Send + 'static {
+pub(crate) trait Lines: Send + 'static {
     /// Returns the size of what has been read and not yet returned.
-    fn held_bytes(&self) -> usize;
+    fn held_bytes(&self) -> usize {
+        0
+    }
 
     /// Returns any number of whole lines, or `None` at the end.
     fn next(&mut self) -> impl Future<Output = Result<Option<Bytes>, AskError>> + Send;
@@ -57,7 +59,7 @@ impl<L> Unread<L> {
     }
 }
 
-pub(super) fn metered<L: Lines>(
+pub(crate) fn metered<L: Lines>(
     budget: Arc<StreamBudget>,
     lines: L,
 ) -> impl Stream<Item = Result<Bytes, AskError>> {

@@ -24,6 +24,7 @@ mod prepare;
 mod read;
 mod report;
 mod sort;
+mod states;
 mod wire;
 mod write;
 
@@ -38,6 +39,8 @@ use tokio::sync::Mutex;
 pub(crate) use self::{
     batch::import_batch,
     exporter::{export, export_records},
+    metered::{Lines, metered},
+    states::unreadable,
     write::{await_import, install},
 };
 pub use self::{

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use duractor_journal::{EntityId, Head, ReplayRange, Seq, ShardId, Tenant, Timestamp};
+use duractor_journal::{EntityId, Head, ReplayRange, Seq, ShardId, Tenant, Timestamp, follow};
 use duractor_snapshot::{Criteria, Snapshot};
 use futures_util::{FutureExt, StreamExt, stream};
 
@@ -20,11 +20,9 @@ use crate::{
         txn_coordinator::{Coordinator, Decided, Decisions, Prepared},
     },
     runtime::{actor::detached, node_context::NodeContext},
-    services::inspect::newest_snapshot,
+    services::{inspect::newest_snapshot, query::listing::next_entities},
 };
 
-/// The number of entities that one scan lists.
-const SCAN_ENTITIES: usize = 512;
 /// The bytes after which a scan ends, and those after which it leaves an entity's rest to a read.
 const SCAN_BYTES: usize = 2 << 20;
 const FIRST_PIECE_BYTES: usize = 64 << 10;
@@ -35,10 +33,12 @@ const CONCURRENCY: usize = 8;
 pub(super) const WHOLE: (Seq, Seq) = (Seq(1), Seq::MAX);
 
 impl Filter {
-    fn has_entity(&self, entity: &EntityId) -> bool {
-        !is_reserved(entity.kind())
-            && (self.kinds.is_empty() || self.kinds.iter().any(|kind| kind == entity.kind()))
-            && self.key.as_ref().is_none_or(|key| key == entity.local_key())
+    /// Returns the conditions on entities.
+    pub(super) fn entities(&self, tenant: Option<&Tenant>) -> follow::Filter {
+        let mut filter = follow::Filter::default();
+        (filter.kinds, filter.key) = (self.kinds.clone(), self.key.clone());
+        filter.tenant = tenant.map(Into::into).unwrap_or_default();
+        filter
     }
 
     fn has_time(&self, at: Timestamp) -> bool {
@@ -55,14 +55,11 @@ pub(super) async fn scan(
     tenant: Option<Tenant>,
     after: Option<EntityId>,
 ) -> Result<(Vec<Piece>, Option<EntityId>), AskError> {
-    let listed = shared.journal.entities(shard, after.as_ref(), SCAN_ENTITIES).await;
-    let listed = listed.map_err(AskError::journal)?;
-    let last = listed.last().filter(|_| listed.len() == SCAN_ENTITIES).cloned();
+    let wanted = filter.entities(tenant.as_ref());
+    let (listed, last) = next_entities(&*shared.journal, (shard, after.as_ref()), &wanted).await?;
     let mut reads = Vec::new();
     for entity in listed {
-        if filter.has_entity(&entity) && tenant.as_ref().is_none_or(|it| it.owns(&entity)) {
-            reads.push(piece(shared, (filter, cut), entity, WHOLE, FIRST_PIECE_BYTES).boxed());
-        }
+        reads.push(piece(shared, (filter, cut), entity, WHOLE, FIRST_PIECE_BYTES).boxed());
     }
     let mut reads = stream::iter(reads).buffered(CONCURRENCY).boxed();
     let mut pieces = Vec::new();

@@ -2,7 +2,7 @@
 
 use std::{fmt, str::FromStr};
 
-use duractor_journal::{EntityId, ShardId, ShardMap};
+use duractor_journal::{EntityId, ShardId, ShardMap, Tenant};
 use serde::{Deserialize, Serialize};
 
 /// The longest text that is parsed. An entity id has less than half of it.
@@ -26,6 +26,18 @@ pub struct Cursor {
 pub struct InvalidCursor;
 
 impl Cursor {
+    /// Returns the position after an entity, in a scan of [states](super::Inspector::states).
+    #[must_use]
+    pub fn after(entity: EntityId) -> Self {
+        Self { entity: Some(entity), ..Self::default() }
+    }
+
+    /// Returns whether the position's text has the key of an entity outside a tenant.
+    #[must_use]
+    pub fn reveals_others(&self, tenant: &Tenant) -> bool {
+        self.entity.as_ref().is_some_and(|entity| !tenant.owns(entity))
+    }
+
     /// Returns the start of the shard after this one, if there is one.
     pub(crate) fn after_shard(shard: ShardId, map: &ShardMap) -> Option<Self> {
         Some(Self { shard: map.next(shard)?, ..Self::default() })

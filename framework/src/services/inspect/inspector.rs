@@ -199,8 +199,7 @@ impl Inspector {
         let render = move |schemas: &StoredSchemas| {
             for EventInfo { name, version, contents, .. } in &mut page.events {
                 let Some(contents) = contents else { continue };
-                let shape = schemas.event_shape(&kind, name, *version);
-                contents.json = shape.and_then(|shape| shape.fields_to_json(&contents.payload));
+                contents.json = schemas.readable_event(&kind, (name, *version), &contents.payload);
             }
             Some(page)
         };
@@ -353,7 +352,7 @@ impl Inspector {
     }
 
     /// Renders stored data off the runtime's threads, because it can be large.
-    pub(super) async fn render<T: Send + 'static>(
+    pub(crate) async fn render<T: Send + 'static>(
         &self,
         render: impl FnOnce(&StoredSchemas) -> T + Send + 'static,
     ) -> Result<T, AskError> {
@@ -369,7 +368,7 @@ impl Inspector {
     }
 
     async fn ask(&self, shard: ShardId, query: Query) -> Result<Reply, AskError> {
-        self.send(shard, &InspectShard { query: Json(query) }).await
+        self.ask_shard(shard, &InspectShard { query: Json(query) }).await
     }
 
     /// Sends another service's read to the owner of a shard.
@@ -378,10 +377,14 @@ impl Inspector {
         shard: ShardId,
         command: &C,
     ) -> Result<C::Reply, AskError> {
-        self.send(shard, command).await.map_err(|error| failed_read(shard, error))
+        self.ask_shard(shard, command).await.map_err(|error| failed_read(shard, error))
     }
 
-    async fn send<C: Command>(&self, shard: ShardId, command: &C) -> Result<C::Reply, AskError> {
+    async fn ask_shard<C: Command>(
+        &self,
+        shard: ShardId,
+        command: &C,
+    ) -> Result<C::Reply, AskError> {
         let index = shard_address(&Tenant::DEFAULT, shard, &self.shared.map.get())?;
         dispatch::ask(&self.shared, &index, command, (true, deadline(TIMEOUT))).await
     }

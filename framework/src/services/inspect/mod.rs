@@ -1,7 +1,5 @@
 //! Inspecting entities by name, without their Rust types: states, events, quarantines, deliveries,
 //! locks, singletons, schedules and transactions.
-//!
-//! Start with [`Node::inspect`](crate::Node::inspect). The admin API is built on this module.
 
 mod cursor;
 mod delete;

@@ -45,6 +45,7 @@ use crate::{
     },
     services::{
         coordination::{Holding, Inspect, Locks, Permits, Semaphores},
+        query::keys::is_deleted,
         schedule::{Schedules, occurrences},
         schemas::StoredSchemas,
         singleton::AllSingletons,
@@ -218,7 +219,7 @@ async fn describe(
         deleted_to: head.deleted_to,
         quarantine: quarantined(shared, |other| other == entity).pop(),
         work,
-        is_deleted: stored::is_deleted(shared, entity, head.last_seq).await,
+        is_deleted: is_deleted(shared, entity, head.last_seq).await,
     }))
 }
 

@@ -178,8 +178,9 @@ impl Inspector {
 
 /// Describes a record, with its contents if there are `schemas`.
 fn found(record: EventRecord, schemas: Option<&StoredSchemas>) -> FoundEvent {
-    let json = schemas.map(|schemas| schemas.event_json(&record));
     let EventRecord { entity, seq, timestamp, request, event, .. } = record;
+    let schema = (&*event.name, event.schema_version);
+    let json = schemas.map(|it| it.readable_event(entity.kind(), schema, &event.payload));
     let (metadata, payload) = (event.metadata, event.payload);
     let tags = if json.is_some() { event.tags } else { Vec::new() };
     let event = EventInfo {

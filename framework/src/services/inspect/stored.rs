@@ -18,7 +18,7 @@ use crate::{
         pending_work::PendingDelivery,
         settings::EntitySettings,
         state_machine::{StateMachine, image},
-        system_state::{Reserved, SystemState, deletion::is_marker, is_reserved},
+        system_state::{Reserved, SystemState, is_reserved},
     },
     runtime::{
         actor::detached::{self, Recovered},
@@ -32,13 +32,6 @@ use crate::{
 const PAGE_BYTES: usize = 1 << 20;
 /// The size of the largest encoded state that is shown.
 const MAX_STATE_BYTES: usize = 8 << 20;
-
-/// Returns whether the entity is deleted, given its newest event.
-pub(super) async fn is_deleted(shared: &NodeContext, entity: &EntityId, last: Seq) -> bool {
-    let range = ReplayRange { from: last, to: last, max: 1 };
-    let records = shared.journal.replay(entity, range).next().await.and_then(Result::ok);
-    records.is_some_and(|records| records.iter().any(|record| is_marker(&record.event.name)))
-}
 
 /// Reads one page of events.
 pub(super) async fn events(

@@ -14,7 +14,8 @@
 //! | `handled`, `exceptions` | which events are replays |
 //! | `missed`, `history` | detecting deleted events, and positions from another history |
 //! | `inventory`, `files` | the read models that erasures no longer reach |
-//! | `metrics` | the node's series |
+//! | `rewrites` | pacing the flushes that follow erasures |
+//! | `metrics`, `tables` | the node's series, and the rows that operators query |
 //! | `wire`, `owner`, `monitor` | requests between nodes |
 //! | `handle`, `status`, `token`, `error` | operating and awaiting projections |
 
@@ -44,6 +45,7 @@ mod spec;
 mod split;
 mod start;
 mod status;
+mod tables;
 mod takeover;
 pub(crate) mod token;
 pub(crate) mod wire;
@@ -55,12 +57,14 @@ pub use handle::{ProjectionName, Projections};
 pub use sink::{Batch, Sink, SinkError, Worker};
 pub use spec::{FailurePolicy, ProjectionSpec};
 pub use status::{DeadLetter, ProjectionPhase, ProjectionStatus, WorkerStatus};
+pub use tables::{SinkRows, SinkTable};
 pub use token::{ConsistencyToken, InvalidToken};
 
 pub(crate) use super::query::progress::Cursors;
 pub(crate) use delivery::mask_key;
 pub(crate) use parked::Queues;
 pub(crate) use plan::Plan;
+pub(crate) use tables::SinkTables;
 
 use std::{collections::BTreeMap, mem::take};
 
@@ -95,6 +99,7 @@ impl Service for ProjectionService {
         node.kind(Queues);
         node.kind(inventory::Inventories);
         node.state(files::DataDir::default());
+        node.state(SinkTables::default());
         node.singleton_names.extend(self.plans.iter().map(Plan::worker_name));
         node.shapes.extend(self.plans.iter().map(Plan::shape));
         node.command(ClientAccess::AllEntities, RateLimit::Counted, owner::inbound);

@@ -1,7 +1,6 @@
 //! A projection with its types erased, so that the workers are compiled once.
 
-use std::collections::BTreeSet;
-use std::panic::AssertUnwindSafe;
+use std::{collections::BTreeSet, panic::AssertUnwindSafe, sync::Arc};
 
 use duractor_journal::{
     EntityId, EventRecord, Position, Seq, encryption::KeyUsage, follow::Filter,
@@ -13,6 +12,7 @@ use super::{
     chunked::Chunked,
     sink::{Batch, Sink, SinkError, Worker},
     spec::{FailurePolicy, ProjectionSpec},
+    tables::SinkTable,
 };
 use crate::{
     codec::{
@@ -138,6 +138,7 @@ pub(super) trait DynSink: Send + Sync {
     fn active_version<'a>(&'a self, worker: &'a Worker) -> Call<'a, Option<u32>>;
     fn close(&self) -> BoxFuture<'_, ()>;
     fn key_usage(&self) -> Vec<KeyUsage>;
+    fn tables(&self) -> Vec<Arc<dyn SinkTable>>;
 }
 
 impl<V: Send + 'static, S: Sink<V>> DynSink for ProjectionSpec<V, S> {
@@ -181,6 +182,10 @@ impl<V: Send + 'static, S: Sink<V>> DynSink for ProjectionSpec<V, S> {
 
     fn key_usage(&self) -> Vec<KeyUsage> {
         self.sink.key_usage()
+    }
+
+    fn tables(&self) -> Vec<Arc<dyn SinkTable>> {
+        self.sink.tables()
     }
 }
 

@@ -15,7 +15,7 @@ use duractor_journal::{
 };
 use parking_lot::Mutex;
 
-use super::{api::Resume, files};
+use super::{api::Resume, files, tables::SinkTable};
 use crate::{
     cluster::model::lineage::Lineage,
     entity::{erased_effect::BoxError, error::AskError, event_sourced::EventSourced},
@@ -136,6 +136,12 @@ pub trait Sink<V>: Send + Sync + 'static {
     /// Returns the files that a local sink encrypts with the [node's keys](Worker::keyring), for
     /// [`Node::encryption_status`](crate::Node::encryption_status). Defaults to none.
     fn key_usage(&self) -> Vec<KeyUsage> {
+        Vec::new()
+    }
+
+    /// Returns the tables that operators can query on this node, if readers see this version.
+    /// Defaults to none.
+    fn tables(&self) -> Vec<Arc<dyn SinkTable>> {
         Vec::new()
     }
 }

@@ -15,6 +15,7 @@ use super::{
     plan::Plan,
     sink::Site,
     spec::FailurePolicy,
+    tables::SinkTables,
     worker::{self, Team},
 };
 use crate::{
@@ -129,6 +130,14 @@ pub(crate) fn start(
         }
     }
     let owners: Vec<_> = teams.iter().map(Arc::downgrade).collect();
+    let sinks = owners.clone();
+    let tables = move || {
+        let of = |team: Arc<Team>| {
+            team.plan.sink.tables().into_iter().map(move |table| (team.plan.reader.name, table))
+        };
+        sinks.iter().filter_map(Weak::upgrade).flat_map(of).collect()
+    };
+    shared.state::<SinkTables>().0.get_or_init(|| Box::new(tables));
     let key_usage = move || {
         owners.iter().filter_map(Weak::upgrade).flat_map(|it| it.plan.sink.key_usage()).collect()
     };

@@ -60,7 +60,7 @@ pub enum QueryError {
         deleted_to: Seq,
     },
     /// The stored events do not produce a state, or the state does not fit the caller's type.
-    #[error("cannot recover that state of {entity}: {reason}")]
+    #[error("cannot recover the state of {entity}: {reason}")]
     UnreadableState {
         /// The entity.
         entity: EntityId,

@@ -1,14 +1,18 @@
 //! Listing the entities of a kind.
 //!
-//! There is no index of entities. The caller queries each shard in turn, and the shard's owner
-//! scans the entities in its journal one page at a time.
+//! The caller queries each shard in turn, and the shard's owner [lists](super::listing) the entities
+//! in its journal one page at a time.
 
 use std::{sync::Arc, time::Duration};
 
-use duractor_journal::{EntityId, ListedEntity, ShardId, SharedShardMap, Tenant, wait::Boxed};
-use futures_util::future::BoxFuture;
+use duractor_journal::{
+    EntityId, ListedEntity, ReplayRange, Seq, ShardId, SharedShardMap, Tenant, follow::Filter,
+    wait::Boxed,
+};
+use futures_util::{StreamExt, future::BoxFuture};
 use serde::{Deserialize, Serialize};
 
+use super::listing::{SCAN_LIMIT, SPARSE, all_if_few};
 use crate::{
     Command,
     entity::{
@@ -18,10 +22,6 @@ use crate::{
     runtime::{dispatch, node_context::NodeContext, service::Inbound, wakeups::shard_address},
     support::task::deadline,
 };
-
-/// The number of entities, of any kind, that one request scans. The limit ensures a reply before
-/// the timeout even if few entities match.
-const SCAN_LIMIT: usize = 1024;
 
 /// The timeout for one request.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -173,19 +173,51 @@ pub(super) async fn inbound(inbound: Inbound<Keys>) -> Result<Found, AskError> {
     if is_reserved(&kind) {
         return Err(AskError::UnknownCommand { kind, command: Keys::NAME.to_owned() });
     }
-    shared.confirm(shard).await?;
-    let entities =
-        shared.journal.entities_with_last_event(shard, &kind, after.as_ref(), SCAN_LIMIT).await;
-    Ok(Found::among(entities.map_err(AskError::Journal)?, &Tenant::of(&entity), &kind, max))
+    find(&shared, (shard, Tenant::of(&entity)), Keys { kind, after, max }, Deleted::Omitted).await
 }
 
 /// Like [`inbound`], with the deleted entities.
 pub(super) async fn inbound_stored(inbound: Inbound<StoredKeys>) -> Result<Found, AskError> {
     let Inbound { shared, entity, shard, command: StoredKeys { kind, after, max }, .. } = inbound;
+    find(&shared, (shard, Tenant::of(&entity)), Keys { kind, after, max }, Deleted::Listed).await
+}
+
+async fn find(
+    shared: &NodeContext,
+    (shard, tenant): (ShardId, Tenant),
+    Keys { kind, after, max }: Keys,
+    deleted: Deleted,
+) -> Result<Found, AskError> {
     shared.confirm(shard).await?;
-    let entities = shared.journal.entities(shard, after.as_ref(), SCAN_LIMIT).await;
-    let entities = entities.map_err(AskError::Journal)?.into_iter().map(|it| (it, None));
-    Ok(Found::among(entities.collect(), &Tenant::of(&entity), &kind, max))
+    let (journal, after) = (&*shared.journal, after.as_ref());
+    // No entity has an empty kind, so no event is read for one.
+    let examined = if deleted == Deleted::Omitted { &kind } else { "" };
+    let scanned = journal.entities_with_last_event(shard, examined, after, SCAN_LIMIT).await;
+    let found = Found::among(scanned.map_err(AskError::Journal)?, &tenant, &kind, max);
+    if found.next.is_none() || found.keys.len() as u64 >= max.min(SPARSE as u64) {
+        return Ok(found);
+    }
+    let mut filter = Filter::default();
+    (filter.kinds, filter.tenant) = (vec![kind], (&tenant).into());
+    let Some(few) = all_if_few(journal, (shard, after), &filter).await else { return Ok(found) };
+    let mut keys = Vec::new();
+    for entity in few {
+        let head = journal.head_from(&entity, Seq::MAX).await.map_err(AskError::Journal)?;
+        if deleted == Deleted::Listed || !is_deleted(shared, &entity, head.last_seq).await {
+            keys.push(entity.local_key().to_owned());
+        }
+        if keys.len() as u64 >= max {
+            return Ok(Found { keys, next: Some(entity) });
+        }
+    }
+    Ok(Found { keys, next: None })
+}
+
+/// Returns whether the entity is deleted, given its newest event.
+pub(crate) async fn is_deleted(shared: &NodeContext, entity: &EntityId, last: Seq) -> bool {
+    let range = ReplayRange { from: last, to: last, max: 1 };
+    let records = shared.journal.replay(entity, range).next().await.and_then(Result::ok);
+    records.is_some_and(|records| records.iter().any(|record| is_marker(&record.event.name)))
 }
 
 #[cfg(test)]

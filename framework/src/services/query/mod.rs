@@ -8,6 +8,7 @@ pub(crate) mod events;
 pub(crate) mod gaps;
 pub(crate) mod keys;
 mod lane;
+pub(crate) mod listing;
 mod live;
 mod matcher;
 pub(crate) mod merge;

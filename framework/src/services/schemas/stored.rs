@@ -2,6 +2,7 @@
 
 use std::{path::Path, sync::LazyLock};
 
+use data_encoding::HEXLOWER;
 use duractor_journal::{EventRecord, Journal, LogReader, disk::StdDisk, wait::Boxed};
 use duractor_snapshot::Snapshot;
 use serde_json::Value;
@@ -217,6 +218,40 @@ impl StoredSchemas {
         shape.fields_to_json(&event.payload)
     }
 
+    /// Renders an event for people. The commands and replies within the framework's own events are
+    /// rendered too, and any other bytes are hexadecimal.
+    pub(crate) fn readable_event(
+        &self,
+        kind: &str,
+        (name, version): (&str, u16),
+        payload: &[u8],
+    ) -> Result<Value, RenderError> {
+        let mut json = self.event_shape(kind, name, version)?.fields_to_readable(payload)?;
+        if is_reserved(name) {
+            let to = json.pointer("/to/0").and_then(Value::as_str).unwrap_or(kind).to_owned();
+            self.expand(&to, &mut json);
+        }
+        Ok(json)
+    }
+
+    /// Replaces the bytes of commands to `kind`, and of its replies, with their values.
+    fn expand(&self, kind: &str, json: &mut Value) {
+        let bytes = |field: &str| {
+            HEXLOWER.decode(json.get(field)?.as_str()?.strip_prefix("0x")?.as_bytes()).ok()
+        };
+        let command = bytes("payload").and_then(|payload| {
+            let version = json["version"].as_u64()?.try_into().ok()?;
+            self.command_json(kind, json["command"].as_str()?, version, &payload).ok()
+        });
+        match (command, bytes("reply").and_then(|it| self.reply_json(kind, &it).ok()), json) {
+            (Some(command), _, json) => json["payload"] = command,
+            (_, Some(reply), json) => json["reply"] = reply,
+            (.., Value::Object(fields)) => fields.values_mut().for_each(|it| self.expand(kind, it)),
+            (.., Value::Array(items)) => items.iter_mut().for_each(|it| self.expand(kind, it)),
+            _ => {}
+        }
+    }
+
     /// Renders the fields of a command to an entity of `kind`, like [`event_json`](Self::event_json).
     ///
     /// # Errors
@@ -263,7 +298,7 @@ impl StoredSchemas {
         if self.0.newest(key).is_none() && is_reserved(&key.kind) { &BUILT_IN } else { &self.0 }
     }
 
-    fn shape(&self, kind: &str, subject: Subject) -> Result<&Shape, RenderError> {
+    pub(crate) fn shape(&self, kind: &str, subject: Subject) -> Result<&Shape, RenderError> {
         let key = Key { kind: kind.to_owned(), subject };
         let entry = self.catalog(&key).newest(&key);
         entry

@@ -66,5 +66,6 @@ pub(crate) use self::{
     commands::ReadProgress,
     operator::WorkflowService,
     result::{progress, result},
+    runs::{find_run, progress_in},
     suspended::always_replay,
 };

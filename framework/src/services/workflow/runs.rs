@@ -191,9 +191,27 @@ pub(super) async fn list(inbound: Inbound<List>) -> Result<Json<Scanned<RunInfo>
 pub(super) async fn describe(it: Inbound<Describe>) -> Result<Json<Option<RunInfo>>, AskError> {
     let Inbound { shared, shard, command: Describe(entity), .. } = it;
     shared.confirm(shard).await?;
-    let quarantined = quarantined(&shared, shard, |other| *other == entity);
-    let run = find(&shared, &quarantined, entity).await;
+    let run = find_run(&shared, &entity).await;
     run.map(Json).map_err(|reason| AskError::Unavailable { shard, reason })
+}
+
+/// Describes a run in one of this node's shards, unless it is deleted or erased.
+pub(crate) async fn find_run(
+    shared: &NodeContext,
+    entity: &EntityId,
+) -> Result<Option<RunInfo>, String> {
+    let quarantined = quarantined(shared, shared.map.of(entity), |other| other == entity);
+    find(shared, &quarantined, entity.clone()).await
+}
+
+/// Returns the progress value in the image of a run's state, as JSON.
+pub(crate) fn progress_in(image: &[u8]) -> Result<Option<String>, String> {
+    Ok(history_in(image)?.progress().map(str::to_owned))
+}
+
+fn history_in(image: &[u8]) -> Result<History, String> {
+    let state = image::split(image::generation(image).1)?.state;
+    postcard::from_bytes(state).map_err(|error| error.to_string())
 }
 
 /// Returns whether a run's committed events say that it has this status.
@@ -263,8 +281,7 @@ impl Reading {
     ) -> Result<Self, BoxError> {
         let snapshot = newest_snapshot(shared, entity, deleted_to).await;
         let snapshot = snapshot.ok_or("its events are deleted, and no snapshot covers them")?;
-        let state = image::split(image::generation(&snapshot.state).1)?.state;
-        let history: History = postcard::from_bytes(state).map_err(|error| error.to_string())?;
+        let history = history_in(&snapshot.state)?;
         let status = match history.end {
             Some(Ok(_)) => Some(RunStatus::Finished),
             Some(Err(_)) => Some(RunStatus::Terminated),

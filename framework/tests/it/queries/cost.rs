@@ -29,3 +29,35 @@ async fn search_for_a_key_does_not_read_other_entities() {
     assert_eq!(reads().await, alone);
     node.shutdown().await;
 }
+
+#[tokio::test]
+async fn small_jobs_find_their_entities_beside_many_others() {
+    let disk = CrashDisk::default();
+    let env = Env { disk: Arc::new(disk.clone()), ..Env::production() };
+    let mut config = Config::default();
+    config.log.segment_bytes = 16 << 20;
+    let builder = Node::builder("/data").env(env).storage(&config).shards(1);
+    let builder = builder.snapshots(Arc::new(MemorySnapshots::default()));
+    let node = builder.register(Player::default()).start().await.unwrap();
+    let small = node.tenant("small".parse().unwrap());
+    for key in ["a", "b", "c", "deleted"] {
+        small.entity::<Player>(key).unwrap().ask(Score(vec![1])).await.unwrap();
+    }
+    small.entity::<Player>("deleted").unwrap().delete().await.unwrap();
+    let reads_beside = async |others: std::ops::Range<u32>| {
+        let keys = Vec::from_iter(others.map(|key| key.to_string()));
+        futures_util::future::join_all(keys.iter().map(|key| score(&node, key, &[1]))).await;
+        let before = disk.reads();
+        let first = small.keys::<Player>(None, 2).await.unwrap();
+        let rest = small.keys::<Player>(Some(&first[1]), 9).await.unwrap();
+        let mut keys = [first, rest].concat();
+        let states: Vec<_> = small.states::<Player>().try_collect().await.unwrap();
+        assert_eq!(keys, Vec::from_iter(states.iter().map(|it| it.entity.local_key())));
+        keys.sort();
+        assert_eq!(keys, ["a", "b", "c"]);
+        disk.reads() - before
+    };
+    let (few, many) = (reads_beside(0..2_100).await, reads_beside(2_100..6_300).await);
+    assert!(many < few * 3 / 2, "{few} reads have become {many}");
+    node.shutdown().await;
+}

@@ -10,4 +10,5 @@ pub(crate) mod follow;
 pub(crate) mod listing;
 pub(crate) mod replay;
 pub(crate) mod requests;
+pub(crate) mod sparse;
 pub(crate) mod verify;

@@ -103,6 +103,11 @@ pub(crate) struct SegmentIndex {
 }
 
 impl SegmentIndex {
+    /// Returns the entities that have a deletion in this segment, in any order.
+    pub(crate) fn with_deletions(&self) -> impl Iterator<Item = &EntityId> {
+        self.deletions.keys()
+    }
+
     /// Indexes a batch frame.
     pub(crate) fn batch(
         &mut self,

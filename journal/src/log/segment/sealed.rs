@@ -105,7 +105,13 @@ pub(crate) struct Sealed {
     pub objects: Option<Arc<Objects>>,
     /// The key of the newest event's time, once it has been read.
     newest: OnceLock<Option<u64>>,
+    /// Set by the first listing that needs it.
+    pub emptied: OnceLock<Emptied>,
 }
+
+/// The entities whose deletions in a file may cover all their events, by kind. A kind that has many
+/// has `None`.
+pub(crate) type Emptied = std::collections::BTreeMap<String, Option<Vec<EntityId>>>;
 
 impl Sealed {
     /// Opens a stored file, which may be packed.
@@ -169,6 +175,7 @@ impl Sealed {
             is_summarized: AtomicBool::new(false),
             objects: None,
             newest: OnceLock::new(),
+            emptied: OnceLock::new(),
         };
         if !header.kind.is_sealed() {
             return Err(JournalError::corrupt(sealed.path, 0, "not a sealed file"));

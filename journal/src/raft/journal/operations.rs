@@ -301,6 +301,10 @@ impl Journal for LogJournal {
         })
     }
 
+    fn few_entities(&self, shard: ShardId, filter: Filter) -> BoxFuture<'_, Option<Vec<EntityId>>> {
+        Box::pin(self.log.few_entities(shard, filter))
+    }
+
     fn tail(&self, shard: ShardId, after: Position) -> RecordChunks {
         self.with_repair(self.log.tail(shard, after), shard)
     }

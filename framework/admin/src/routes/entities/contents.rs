@@ -2,7 +2,7 @@
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use duractor::{
-    EntityId, Seq, Timestamp,
+    Seq,
     inspect::{EventContents, EventInfo, EventPage, EventRange},
     query::AsOf,
 };
@@ -12,6 +12,10 @@ use crate::{
     api::{EntityEvent, EntityEvents, EntityName, EntityState},
     routes::prelude::*,
 };
+
+/// The most reads in search of the application's events, among those that a page leaves out.
+const MAX_READS: usize = 32;
+const DELETION: &str = "duractor.deleted";
 
 pub(super) fn register(registry: &mut Registry) {
     registry.add_for_tenants(Access::Payloads, routes!(entity_state));
@@ -27,13 +31,14 @@ struct StateParams {
     key: Option<String>,
     /// Returns the state just after the event with this sequence number.
     seq: Option<u64>,
-    /// Returns the state at this time.
-    at_ms: Option<u64>,
+    /// Returns the state at this time, or at one such as `24h` ago.
+    at_ms: Option<String>,
 }
 
 impl StateParams {
-    fn point(&self) -> Result<Option<AsOf>, ApiError> {
-        match (self.seq.map(Seq), self.at_ms.map(Timestamp)) {
+    fn point(&self, context: &Shared) -> Result<Option<AsOf>, ApiError> {
+        let time = self.at_ms.as_ref().map(|it| context.time("at_ms", it)).transpose()?;
+        match (self.seq.map(Seq), time) {
             (Some(_), Some(_)) => Err(ErrorCode::InvalidRequest
                 .because("give only one of the parameters `seq` and `at_ms`")),
             (seq, time) => Ok(seq.map(AsOf::Seq).or(time.map(AsOf::Time))),
@@ -51,7 +56,7 @@ async fn entity_state(
     Path(path): Path<EntityPath>,
     Query(params): Query<StateParams>,
 ) -> ApiResult<EntityState> {
-    let point = params.point()?;
+    let point = params.point(&context)?;
     let id = path.id(&scope, params.key)?;
     let inspector = context.node()?.inspect();
     let found = match point {
@@ -81,6 +86,8 @@ pub(super) struct EventParams {
     before: Option<u64>,
     /// Returns the newest events instead.
     newest: Option<bool>,
+    /// Also lists the events that Duractor writes for itself. Deletions are always listed.
+    internal: Option<bool>,
     /// The maximum number of events. Defaults to 100.
     #[param(minimum = 1)]
     pub(super) limit: Option<usize>,
@@ -108,10 +115,7 @@ async fn entity_events(
     Path(path): Path<EntityPath>,
     Query(params): Query<EventParams>,
 ) -> ApiResult<EntityEvents> {
-    let range = params.range()?;
-    let limit = context.page_size(params.limit)?;
-    let id = path.id(&scope, params.key)?;
-    respond(&id, context.node()?.inspect().events(&id, range, limit).await?)
+    list(&context, (&scope, path), params, true).await
 }
 
 /// Returns one page of an entity's events, without payloads and metadata.
@@ -124,23 +128,62 @@ async fn entity_timeline(
     Path(path): Path<EntityPath>,
     Query(params): Query<EventParams>,
 ) -> ApiResult<EntityEvents> {
-    let range = params.range()?;
-    let limit = context.page_size(params.limit)?;
-    let id = path.id(&scope, params.key)?;
-    respond(&id, context.node()?.inspect().timeline(&id, range, limit).await?)
+    list(&context, (&scope, path), params, false).await
 }
 
-fn respond(id: &EntityId, page: Option<EventPage>) -> ApiResult<EntityEvents> {
-    let EventPage { revision, deleted_to, events, .. } = page.ok_or_else(|| not_stored(id))?;
+async fn list(
+    context: &Shared,
+    (scope, path): (&Scope, EntityPath),
+    params: EventParams,
+    payloads: bool,
+) -> ApiResult<EntityEvents> {
+    let (mut range, limit) = (params.range()?, context.page_size(params.limit)?);
+    let is_shown =
+        |it: &EventInfo| params.internal == Some(true) || !it.is_system || it.name == DELETION;
+    let id = path.id(scope, params.key.clone())?;
+    let inspector = context.node()?.inspect();
+    let read = async |range, limit| {
+        let page = match payloads {
+            true => inspector.events(&id, range, limit).await?,
+            false => inspector.timeline(&id, range, limit).await?,
+        };
+        page.ok_or_else(|| not_stored(&id))
+    };
+    let EventPage { revision, deleted_to, mut events, .. } = read(range, limit).await?;
+    let mut has_more = events.len() == limit;
+    for _ in 1..MAX_READS {
+        let missing = limit - events.iter().filter(|it| is_shown(it)).count();
+        range = match (range, events.first(), events.last()) {
+            _ if missing == 0 || !has_more => break,
+            (EventRange::Before(_), Some(first), _) => EventRange::Before(first.seq),
+            (_, _, Some(last)) => EventRange::From(last.seq.next()),
+            _ => break,
+        };
+        let more = read(range, missing).await?.events;
+        has_more = more.len() == missing;
+        events.extend(more);
+        events.sort_by_key(|it| it.seq);
+    }
     let next = events.last().filter(|last| last.seq < revision).map(|last| last.seq.next().0);
     let previous = events.first().map(|first| first.seq).filter(|seq| *seq > deleted_to.next());
-    let EntityName { kind, key, tenant } = name(id);
+    let mut shown = Vec::<EventInfo>::new();
+    for info in events {
+        match shown.last_mut() {
+            _ if is_shown(&info) => shown.push(info),
+            // A command's last event has its request id.
+            Some(last) if last.timestamp == info.timestamp && last.request_id.is_none() => {
+                last.request_id = info.request_id;
+            }
+            _ => {}
+        }
+    }
+    let EntityName { kind, key, tenant } = name(&id);
     Ok(Json(EntityEvents {
         kind,
         key,
         revision: revision.0,
         deleted_to: deleted_to.0,
-        events: events.into_iter().map(event).collect(),
+        events: shown.into_iter().map(event).collect(),
         next,
         previous: previous.map(|seq| seq.0),
         tenant,

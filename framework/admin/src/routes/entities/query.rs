@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use duractor::{
-    Timestamp,
     inspect::{FoundEvent, Search},
     query::QueryError,
 };
@@ -33,10 +32,10 @@ struct QueryParams {
     key: Option<String>,
     /// Only entities whose key starts with this text.
     key_prefix: Option<String>,
-    /// Only events at or after this time.
-    since_ms: Option<u64>,
+    /// Only events at or after this time, or after one such as `24h` ago.
+    since_ms: Option<String>,
     /// Only events before this time.
-    until_ms: Option<u64>,
+    until_ms: Option<String>,
     /// The `cursor` of the previous page, or `now`.
     after: Option<String>,
     /// The maximum number of events. Defaults to 100.
@@ -59,8 +58,8 @@ impl QueryParams {
             }
             "key" => self.key.replace(value).is_some(),
             "key_prefix" => self.key_prefix.replace(value).is_some(),
-            "since_ms" => self.since_ms.replace(number?).is_some(),
-            "until_ms" => self.until_ms.replace(number?).is_some(),
+            "since_ms" => self.since_ms.replace(value).is_some(),
+            "until_ms" => self.until_ms.replace(value).is_some(),
             "after" => self.after.replace(value).is_some(),
             "limit" => self.limit.replace(number?).is_some(),
             "wait_ms" => self.wait_ms.replace(number?).is_some(),
@@ -86,7 +85,8 @@ impl QueryParams {
         let mut search = Search::default();
         let filter = &mut search.filter;
         (filter.kinds, filter.tags) = (self.kind.unwrap_or_default(), self.tag.unwrap_or_default());
-        (filter.since, filter.until) = (self.since_ms.map(Timestamp), self.until_ms.map(Timestamp));
+        filter.since = self.since_ms.map(|it| context.time("since_ms", &it)).transpose()?;
+        filter.until = self.until_ms.map(|it| context.time("until_ms", &it)).transpose()?;
         filter.tenant = match scope.tenant {
             None => TenantFilter::All,
             Some(tenant) if tenant.is_default() => TenantFilter::Default,

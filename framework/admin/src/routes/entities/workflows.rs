@@ -57,8 +57,18 @@ async fn workflows(
         return Err(ErrorCode::NotFound.because(message));
     }
     let mut filter = RunFilter::default();
-    (filter.kinds, filter.status, filter.tenant) = (Vec::from_iter(kind), status, scope.tenant);
-    let found = node.inspect().workflows(&filter, from, limit).await?;
+    (filter.kinds, filter.status, filter.tenant) =
+        (Vec::from_iter(kind), status, scope.tenant.clone());
+    let mut found = node.inspect().workflows(&filter, from, limit).await?;
+    while let Some(from) = found.next.take_if(|at| scope.hides(at)) {
+        let more = node
+            .inspect()
+            .workflows(&filter, from, limit.saturating_sub(found.items.len()).max(1))
+            .await?;
+        found.items.extend(more.items);
+        found.gaps.extend(more.gaps);
+        found.next = more.next;
+    }
     Ok(Json(WorkflowPage {
         runs: found.items.into_iter().map(|it| run(it, &user)).collect(),
         kinds,

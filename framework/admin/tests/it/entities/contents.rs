@@ -216,3 +216,29 @@ mod slow {
         shut_down(nodes).await;
     }
 }
+
+#[tokio::test]
+async fn states_are_paged_and_filtered_with_the_unreadable_ones() {
+    let served = standalone(&[], |node| node).await;
+    for number in 0..12 {
+        note(&served.node, &number.to_string(), &(number * 5).to_string()).await;
+    }
+    quarantine(&served.node, "bad", NewEvent::new("Unknown", 1, "")).await;
+    let keys = async |condition: &str| {
+        let (mut keys, mut after) = (BTreeSet::new(), String::new());
+        loop {
+            let route = format!("/api/v1/states/notes?limit=2&after={after}&{condition}");
+            let page = served.get(&route).await;
+            for state in page["states"].as_array().unwrap() {
+                assert_eq!(state["error"].is_string(), state["key"] == "bad");
+                assert!(keys.insert(state["key"].as_str().unwrap().to_owned()));
+            }
+            let Some(next) = page["next"].as_str() else { return Vec::from_iter(keys).join(" ") };
+            next.clone_into(&mut after);
+        }
+    };
+    assert_eq!(keys("").await, "0 1 10 11 2 3 4 5 6 7 8 9 bad");
+    assert_eq!(keys("field=0&is=lt&value=20").await, "0 1 2 3 bad");
+    assert_eq!(keys("is=contains&value=5").await, "1 10 11 3 5 7 9 bad");
+    served.node.shutdown().await;
+}

@@ -43,7 +43,10 @@ async fn quarantined_entities_are_listed_inspected_and_released() {
     let state = served.get("/api/v1/entities/sender/a/state").await;
     assert_eq!(json!([state["revision"], state["state"]]), json!([2, ["first"]]));
     assert_eq!(state["error"], listed[0]["reason"]);
-    let events = served.get("/api/v1/entities/sender/a/events").await["events"].take();
+    let own = served.get("/api/v1/entities/sender/a/events?limit=2").await;
+    assert_eq!((column(&own["events"], "seq"), &own["next"]), (json!([1, 3]), &json!(4)));
+    let events =
+        served.get("/api/v1/entities/sender/a/events?internal=true").await["events"].take();
     assert_eq!(column(&events, "system"), json!([false, true, false, false]));
     assert_eq!(events[1]["payload"]["name"], "later");
     assert_eq!(served.get("/api/v1/entities").await["kinds"][2]["quarantined"], 3);

@@ -188,6 +188,11 @@ impl Follow {
         Ok(records)
     }
 
+    /// Returns an upper bound on the number of unread matches up to `end`, from the index alone.
+    pub(crate) fn bound(&mut self, end: Position) -> Result<u64, JournalError> {
+        self.lookup.count(&self.files.now(), (self.after, end))
+    }
+
     /// Counts the matches up to `end`: the first ones by reading them, and the rest from the index.
     /// Call this on a thread that may block.
     pub(crate) fn backlog(&mut self, end: Position) -> Result<Backlog, JournalError> {
@@ -201,7 +206,7 @@ impl Follow {
                 break;
             }
         }
-        let rest = self.lookup.count(&self.files.now(), (self.after, end))?;
+        let rest = self.bound(end)?;
         backlog.events = backlog.events.saturating_add(rest);
         if backlog.oldest.is_none() && rest > 0 {
             backlog.oldest = self.next_timestamp(end).map_err(ReadMiss::into_error)?;

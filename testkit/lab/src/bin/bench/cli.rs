@@ -51,6 +51,7 @@ pub(crate) enum Benchmark {
     Spawn(Spawn),
     Requests(Requests),
     Chats(Chats),
+    Sql(Sql),
     Instructions(Instructions),
     Commands(Commands),
     Steady(Steady),
@@ -392,6 +393,25 @@ pub(crate) struct Chats {
     /// Duration of each measurement of a rate, in seconds.
     #[arg(long, default_value_t = 2.0, value_parser = seconds)]
     pub seconds: f64,
+}
+
+/// `duractor sql` and other commands of the CLI, on three nodes in this process.
+///
+/// Each `_growth` is the time of a small job beside all entities, over that beside a tenth of them.
+/// `query_over_export` compares a query of one kind's states with an export of its events.
+/// `rate_kept` is the rate of commands during that query, over the rate just after it. All are medians
+/// of five runs.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Sql {
+    /// The `duractor` program.
+    #[arg(long, default_value = "duractor")]
+    pub cli: PathBuf,
+    /// Number of entities of the large kind.
+    #[arg(long, default_value_t = 200_000, value_parser = count)]
+    pub entities: usize,
+    /// Number of concurrent callers during the query.
+    #[arg(long, default_value_t = 64, value_parser = count)]
+    pub callers: usize,
 }
 
 /// Idle entities: activation rate and memory per entity.

@@ -15,7 +15,7 @@
 //! | `load` | opening a log, and the events to write |
 //! | `entity` | the entity used by the benchmarks, and a node that hosts it |
 //! | `in_process` | nodes and clusters in this process |
-//! | `append`, `files`, `spawn`, `requests`, `chats`, `instructions`, `admin`, `backup` | one benchmark each |
+//! | `append`, `files`, `spawn`, `requests`, `chats`, `sql`, `instructions`, `admin`, `backup` | one benchmark each |
 //! | `cluster/` | benchmarks on clusters of real processes |
 //! | `draw`, `chart` | charts of the results |
 
@@ -39,6 +39,7 @@ mod report;
 mod requests;
 mod run;
 mod spawn;
+mod sql;
 mod system;
 mod tool;
 
@@ -96,6 +97,7 @@ async fn perform(run: &Run, benchmark: &Benchmark) -> Result<(), Failure> {
         Benchmark::Files(args) => files::run(run, args).await,
         Benchmark::Spawn(args) => spawn::run(run, args).await,
         Benchmark::Requests(args) => requests::run(run, args).await,
+        Benchmark::Sql(args) => sql::run(run, args).await,
         Benchmark::Chats(args) => chats::run(run, args).await,
         Benchmark::Instructions(args) => instructions::run(run, args).await,
         Benchmark::Admin(args) => admin::run(run, args).await,

@@ -7,6 +7,7 @@ mod navigation;
 mod operator;
 mod quorum;
 mod sources;
+mod states;
 mod workflows;
 
 use duractor::{NodeBuilder, config::Loader};

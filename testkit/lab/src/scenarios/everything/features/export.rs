@@ -1,11 +1,14 @@
 //! Imports under load, and exports of everything. An import of an export has the same states, and a
-//! dry run fails whenever the real run does.
+//! dry run fails whenever the real run does. The feature includes operators' [`repairs`].
 
 use duractor::export::{Import, ImportError, Selection};
 
-use super::super::{
-    entities::{DIARIES, IMPORTED, KINDS},
-    prelude::*,
+use super::{
+    super::{
+        entities::{DIARIES, IMPORTED, KINDS},
+        prelude::*,
+    },
+    repairs,
 };
 
 pub(crate) struct Export;
@@ -16,6 +19,14 @@ async fn import(node: &Node, lines: &[u8], is_dry_run: bool) -> Result<(), Impor
 }
 
 impl Feature for Export {
+    fn register(&self, _: &World, _: &Process, builder: NodeBuilder) -> NodeBuilder {
+        repairs::register(builder)
+    }
+
+    fn work<'a>(&'a self, swarm: &'a Swarm, rng: Rng) -> Step<'a> {
+        Box::pin(repairs::work(swarm, rng))
+    }
+
     /// Appends an entry to a diary by importing a line, until that is acknowledged.
     fn operate<'a>(&'a self, swarm: &'a Swarm, mut rng: Rng) -> Step<'a> {
         Box::pin(async move {
@@ -47,6 +58,7 @@ impl Feature for Export {
 
     fn check<'a>(&'a self, swarm: &'a Swarm, _: Rng) -> Step<'a> {
         Box::pin(async move {
+            repairs::check(swarm).await?;
             if swarm.state().load + 1 < swarm.run.plan.loads_ms.len() {
                 return Ok(());
             }

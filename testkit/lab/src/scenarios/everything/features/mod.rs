@@ -15,6 +15,7 @@ mod pressure;
 mod read_models;
 mod redundancy;
 mod releases;
+mod repairs;
 mod requests;
 mod restores;
 mod restoring;
