@@ -68,7 +68,7 @@ async fn speak(keys: Keys, Speech(key): Speech, attempt: Attempt) -> Result<(), 
 pub(super) fn register(builder: NodeBuilder) -> NodeBuilder {
     let settings = ActivitySettings::default()
         .backoff(Duration::ZERO, Duration::from_millis(100))
-        .limit(Limit::default().rate(40, Duration::from_secs(1)))
+        .limit(Limit::default().rate(80, Duration::from_secs(2)))
         .limit_per_key(Limit::default().concurrency(1));
     builder.register(Speaker).activity(settings, with_state(Keys::default(), speak))
 }
