@@ -42,6 +42,7 @@ function openDialog({ label, title, explanation, fields, run }) {
     } catch (error) {
       [running, change.failure, submit.disabled] = [null, describeFailure(error), false];
       progress.replaceChildren(notice("bad", change.failure));
+      submit.scrollIntoView({ block: "nearest" });
     }
     dispatchEvent(new Event("refresh"));
   };

@@ -38,7 +38,7 @@ const keysCard = (kinds, { tenant, kind, key: chosen, after, internal }) =>
       ? h("div.keys", null, page.keys.map((key) => h("a", {
         href: link("entities", { tenant, kind, after, internal, key }), title: key, "aria-current": key === chosen && "true",
       }, identifier(key))))
-      : empty(ifComplete(page, "No entities.", "after"))),
+      : empty(ifComplete(page, `No entities in the tenant ${tenant ?? session.user.tenant ?? "default"}.`, "after"))),
   });
 
 /** Returns the data of the kinds' names, with those that a node has registered first. */
