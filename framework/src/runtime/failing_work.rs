@@ -104,6 +104,12 @@ pub(crate) struct ShardFailures {
 }
 
 impl ShardFailures {
+    /// Returns the first of an entity's work with these keys that is failing.
+    pub(crate) fn find(&self, entity: &EntityId, keys: &[WorkKey]) -> Option<FailingWork> {
+        let failures = self.lock();
+        keys.iter().find_map(|key| Some(failures.get(&(entity.clone(), *key))?.work.clone()))
+    }
+
     pub(crate) fn lock(&self) -> MutexGuard<'_, Failures> {
         self.failures.lock()
     }

@@ -16,6 +16,8 @@ use crate::{
     Command,
     codec::{CodecError, JsonSchemas, Schema, Shape, catalog::Subject, shape::parse::Unknown},
     entity::{
+        command_set::{RawCommand, door},
+        envelope::RemoteReply,
         erased_effect::Options,
         error::AskError,
         metadata::Metadata,
@@ -199,17 +201,41 @@ impl Inspector {
         let Dispatch { name, kind, command, metadata, may_create, is_dry_run } = dispatch;
         let schemas = &StoredSchemas::of(&self.shared).await?;
         let known = self.sendable(schemas, kind).into_iter().find(|(it, _)| it.name == command);
-        let (Schema { version, .. }, shape) =
-            known.ok_or_else(|| AskError::unknown_command(kind, command))?;
+        let decoder = self.shared.registry(kind).and_then(|it| door(&*it.rules.entity, command));
+        let (Schema { version, .. }, decoder) = known
+            .map(|it| it.0)
+            .zip(decoder)
+            .ok_or_else(|| AskError::unknown_command(kind, command))?;
+        let encode = |entity: &EntityId, version, json: &RawValue| {
+            let malformed = |reason: String| {
+                AskError::Codec(CodecError::Malformed { name: command.clone(), version, reason })
+            };
+            let shape = schemas.shape(kind, Subject::Command { name: command.clone(), version });
+            let shape = shape.map_err(|error| malformed(error.to_string()))?;
+            let payload = shape.message_from_json(json.get(), Unknown::Refused);
+            let payload = Bytes::from(payload.map_err(|error| malformed(error.to_string()))?);
+            // A type can refuse a value that fits its shape.
+            let (reply, refusal) = RemoteReply::channel(entity.clone());
+            let raw = RawCommand {
+                version,
+                payload: payload.clone(),
+                options: Options::default(),
+                reply,
+            };
+            match decoder(raw).is_none().then(|| refusal.now_or_never()) {
+                Some(Some(Ok(Err(error)))) => Err(error),
+                _ => Ok(Call { command: command.clone(), version, payload }),
+            }
+        };
         let send = async |tenant: &Tenant, key: &str, json: &RawValue| {
             let (entity, from) =
                 (tenant.entity_id(kind, key)?, tenant.entity_id(SENDER_KIND, name)?);
-            let payload =
-                shape.message_from_json(json.get(), Unknown::Refused).map_err(|error| {
-                    let (name, reason) = (command.clone(), error.to_string());
-                    AskError::Codec(CodecError::Malformed { name, version, reason })
-                })?;
-            let call = Call { command: command.clone(), version, payload: payload.into() };
+            // JSON that was written for an earlier version means what it meant then.
+            let mut call = encode(&entity, version, json);
+            for version in (1..version).rev() {
+                call = call.or_else(|error| encode(&entity, version, json).or(Err(error)));
+            }
+            let call = call?;
             let send = Send { from, call, may_create: *may_create, is_dry_run: *is_dry_run };
             let sent = ask(&self.shared, &entity, &send, metadata, (true, deadline(TIMEOUT))).await;
             if matches!(sent, Err(AskError::UnknownCommand { .. })) {

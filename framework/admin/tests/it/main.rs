@@ -14,6 +14,7 @@ mod export;
 mod growing;
 mod metrics;
 mod notes;
+mod own_recorder;
 mod prelude;
 mod reload;
 mod start;

@@ -108,7 +108,10 @@ impl Tally {
             (self.missing, "not found"),
             (self.failed, "failed"),
         ];
-        let counts = counts.iter().filter(|(count, _)| *count > 0);
+        let mut counts = counts.iter().filter(|(count, _)| *count > 0).peekable();
+        if counts.peek().is_none() {
+            return "no result is known".to_owned();
+        }
         crate::text::list(counts.map(|(count, what)| format!("{count} {what}")))
     }
 }
@@ -205,6 +208,7 @@ impl Run<'_> {
             return Ok(());
         }
         out.confirm(*yes, "A command cannot be taken back.", "send")?;
+        out.note(format!("If this is interrupted, run it again with --name {:?}.", self.name));
         let Tally { rejected, missing, failed, .. } = self.pass(&targets, false).await?;
         crate::failure::problems(rejected + missing + failed)
     }

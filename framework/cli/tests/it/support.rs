@@ -92,7 +92,7 @@ pub(crate) async fn until_says(text: &str, command: impl AsyncFn() -> Ran) {
     let deadline = Instant::now() + PATIENCE;
     loop {
         let ran = command().await;
-        if ran.stdout.contains(text) {
+        if ran.stdout.contains(text) || ran.code == 0 && ran.stderr.contains(text) {
             return;
         }
         assert!(Instant::now() < deadline, "{text}: {ran:#?}");

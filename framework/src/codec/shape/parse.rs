@@ -3,7 +3,7 @@
 //!
 //! Values stay text until their type is known, so no number passes through a float.
 
-use std::{borrow::Cow, collections::BTreeSet, fmt, str::FromStr};
+use std::{borrow::Cow, cell::OnceCell, collections::BTreeSet, fmt, str::FromStr};
 
 use serde::{
     Deserialize, Deserializer, Serialize,
@@ -150,11 +150,34 @@ pub(crate) fn integer<T: FromStr>(json: &str) -> Option<T> {
     text.strip_suffix(".0").unwrap_or(text).parse().ok()
 }
 
+/// Fails for a number that a type such as a decimal would get rounded, because JSON gives it a float.
+fn check_digits(json: &str) -> Written {
+    let significant = |text: &str| {
+        let digits = text.split(['e', 'E']).next().unwrap_or(text).replace(['-', '.'], "");
+        digits.trim_matches('0').to_owned()
+    };
+    let is_integer = json.parse::<i64>().is_ok() || json.parse::<u64>().is_ok();
+    let Some(float) = json.parse::<f64>().ok().filter(|_| !is_integer) else { return Ok(()) };
+    // Some programs write every float with 17 digits.
+    let forms = [format!("{float:e}"), format!("{float:.16e}")];
+    match forms.iter().any(|form| significant(form) == significant(json)) {
+        true => Ok(()),
+        false => {
+            Err(Mismatch::new(format!("{} would be rounded; put it in quotes", shorten(json))))
+        }
+    }
+}
+
 /// Removes the quotes around the integers of a value that stays JSON. Returns `None` if the value
-/// is to be left as it is.
-fn unquote(shape: &Shape, ty: &Type, json: &str, depth: usize) -> Option<String> {
+/// is to be left as it is. `rounded` gets the first failure of [`check_digits`].
+fn unquote(
+    (shape, rounded): (&Shape, &OnceCell<Mismatch>),
+    ty: &Type,
+    json: &str,
+    depth: usize,
+) -> Option<String> {
     let part = |ty: Option<&Type>, json: &RawValue| {
-        let changed = ty.and_then(|ty| unquote(shape, ty, json.get(), depth + 1));
+        let changed = ty.and_then(|ty| unquote((shape, rounded), ty, json.get(), depth + 1));
         changed.unwrap_or_else(|| json.get().to_owned())
     };
     let array = |types: &mut dyn Iterator<Item = &Type>| {
@@ -174,7 +197,11 @@ fn unquote(shape: &Shape, ty: &Type, json: &str, depth: usize) -> Option<String>
         _ if depth > MAX_DEPTH => None,
         Type::U64 | Type::U128 => integer::<u128>(json).map(|it| it.to_string()),
         Type::I64 | Type::I128 => integer::<i128>(json).map(|it| it.to_string()),
-        Type::Option(inner) => unquote(shape, inner, json, depth + 1),
+        Type::Any | Type::Json => {
+            rounded.set(check_digits(json).err()?).ok();
+            None
+        }
+        Type::Option(inner) => unquote((shape, rounded), inner, json, depth + 1),
         Type::Seq(item) => array(&mut std::iter::repeat(&**item)),
         Type::Tuple(items) => array(&mut items.iter()),
         Type::Map(_, value) => object(&[], Some(value)),
@@ -214,7 +241,11 @@ impl<'a> Writer<'a> {
         self.depth += 1;
         match self.shape.resolve(ty) {
             _ if self.encoding == Encoding::Json && self.depth > 1 => {
-                self.put(unquote(self.shape, ty, json, self.depth).as_deref().unwrap_or(json))
+                let rounded = OnceCell::new();
+                let changed = unquote((self.shape, &rounded), ty, json, self.depth);
+                rounded
+                    .into_inner()
+                    .map_or_else(|| self.put(changed.as_deref().unwrap_or(json)), Err)
             }
             Type::Option(_) if json == "null" => self.put(false),
             Type::Option(inner) => self.put(true).and_then(|()| self.value(inner, json)),
@@ -365,7 +396,7 @@ impl<'a> Writer<'a> {
                 let id = u128::from_str_radix(&hex, 16).ok().filter(|_| is_valid);
                 self.put(&id.ok_or_else(|| Mismatch::expected("a UUID", json))?.to_be_bytes()[..])
             }
-            Type::Json => self.put(json),
+            Type::Json => check_digits(json).and_then(|()| self.put(json)),
             _ => Err(Mismatch::new("the stored schema does not describe this value")),
         }
     }

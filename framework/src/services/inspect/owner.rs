@@ -193,10 +193,8 @@ async fn describe(
         deliveries.truncate(MAX_LISTED);
         reminders.truncate(MAX_LISTED);
         let error_of = |number: u64| {
-            let failures = shared.shard(shard)?.failures.lock();
             let keys = [WorkKey::Delivery(number), WorkKey::Outcome(number)];
-            let failure = keys.into_iter().find_map(|key| failures.get(&(entity.clone(), key)))?;
-            Some((number, failure.work.error.clone()))
+            Some((number, shared.shard(shard)?.failures.find(entity, &keys)?.error))
         };
         WorkInfo {
             delivery_errors: deliveries.iter().filter_map(|it| error_of(it.number)).collect(),

@@ -12,6 +12,7 @@ use crate::{
     entity::{error::AskError, system_state::SystemState},
     runtime::{
         actor::detached::{self, Recovered},
+        failing_work::WorkKey,
         node_context::NodeContext,
         service::Inbound,
     },
@@ -29,7 +30,7 @@ const STEP_BYTES: usize = 1 << 20;
 /// The size of the largest state that is returned.
 const MAX_STATE_BYTES: usize = 8 << 20;
 /// The number of entities that are read concurrently.
-const CONCURRENCY: usize = 8;
+const CONCURRENCY: usize = 32;
 
 pub(super) async fn inbound(inbound: Inbound<Scan>) -> Result<Bytes, AskError> {
     let Inbound { shared, shard, command, .. } = inbound;
@@ -101,7 +102,9 @@ async fn visit(
         Subject::State => state(shared, &entity).await,
         Subject::Run => run(shared, &entity).await,
         Subject::Work => Ok(match system_state(shared, &entity).await {
-            Ok(state) => Some(work(&state)).filter(|all| !all.is_empty()).map(Item::Work),
+            Ok(state) => {
+                Some(work(shared, &entity, &state)).filter(|all| !all.is_empty()).map(Item::Work)
+            }
             Err(reason) => Some(Item::Unreadable(reason)),
         }),
     };
@@ -150,7 +153,7 @@ async fn run(shared: &NodeContext, entity: &EntityId) -> Result<Option<Item>, As
     })
 }
 
-fn work(state: &SystemState) -> Vec<Work> {
+fn work(shared: &NodeContext, entity: &EntityId, state: &SystemState) -> Vec<Work> {
     let item = |what, name: &str| Work {
         what,
         number: None,
@@ -161,18 +164,30 @@ fn work(state: &SystemState) -> Vec<Work> {
         failures: None,
         error: None,
     };
+    let failing = |keys: &[WorkKey], item: Work| {
+        let shard = shared.shard(shared.map.of(entity));
+        match shard.and_then(|shard| shard.failures.find(entity, keys)) {
+            Some(it) => Work { failures: Some(it.rejections), error: Some(it.error), ..item },
+            None => item,
+        }
+    };
     let mut all = Vec::new();
     if let Some(outbox) = state.outbox() {
         let pending = outbox.pending().iter().map(|(number, it)| (*number, &**it, None));
         let letters = outbox.letters().map(|it| (it.number, &it.pending, Some(it.reason.clone())));
         for (number, it, error) in pending.chain(letters) {
             let what = if error.is_some() { WorkType::Abandoned } else { WorkType::Delivery };
+            let keys = [WorkKey::Delivery(number), WorkKey::Outcome(number)];
             let (number, to, since) = (Some(number), Some(it.to.clone()), Some(it.since));
-            all.push(Work { number, to, since, error, ..item(what, &it.call.command) });
+            all.push(failing(
+                &keys,
+                Work { number, to, since, error, ..item(what, &it.call.command) },
+            ));
         }
     }
     for (name, reminder) in state.reminders().into_iter().flat_map(|it| it.by_name()) {
-        all.push(Work { due: Some(reminder.due), ..item(WorkType::Reminder, name) });
+        let item = Work { due: Some(reminder.due), ..item(WorkType::Reminder, name) };
+        all.push(failing(&[WorkKey::Reminder(reminder.id)], item));
     }
     for (number, call) in state.calls() {
         all.push(Work {

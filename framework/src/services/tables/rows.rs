@@ -16,7 +16,7 @@ use crate::{
     services::{
         export::{Lines, Marker, metered, unreadable},
         inspect::{FoundEvent, Inspector, Search},
-        query::error::QueryError,
+        query::{error::QueryError, gaps::deleting_after},
         scan::{EntityState, Item, Items, Scanner, Subject, Work, render},
         schemas::StoredSchemas,
     },
@@ -60,7 +60,7 @@ enum Position {
 /// Rows as they were read.
 enum Page {
     Items(Items),
-    /// Some events, and whether it has just been found that others are deleted.
+    /// Some events, and whether to say that others are deleted.
     Events(Vec<FoundEvent>, bool),
     Sink(Vec<(EntityId, Vec<u8>)>),
 }
@@ -69,7 +69,6 @@ struct Reader {
     inspector: Inspector,
     format: Arc<Format>,
     position: Position,
-    has_gap: bool,
     /// The number of rows so far, or `None` after the end marker.
     rows: Option<u64>,
 }
@@ -124,13 +123,27 @@ impl Inspector {
         };
         let kind = table.of.as_ref().and_then(|kind| self.shared.registry(kind));
         let format = Arc::new(Format { table, filter, schemas, kind });
-        let reader =
-            Reader { inspector: self.clone(), format, position, has_gap: false, rows: Some(0) };
+        let reader = Reader { inspector: self.clone(), format, position, rows: Some(0) };
         Ok(metered(self.shared.memory.streams.clone(), reader).boxed())
     }
 }
 
 impl Reader {
+    /// Returns whether the table's kind has ever deleted an event.
+    async fn lacks_events(&mut self) -> Result<bool, AskError> {
+        let (shared, kinds) =
+            (&self.inspector.shared, Vec::from_iter(self.format.table.of.as_deref()));
+        for shard in (0..shared.map.count()).map(ShardId) {
+            if !deleting_after(shared, &kinds, shard, duractor_journal::Position::ZERO)
+                .await?
+                .is_empty()
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     async fn page(&mut self) -> Result<Option<Page>, AskError> {
         let began = Instant::now();
         let page = match (&mut self.position, &self.format.table.sink) {
@@ -141,9 +154,7 @@ impl Reader {
                 let page = self.inspector.search(&search).await.map_err(unreadable)?;
                 search.after = page.cursor;
                 *next = page.has_more.then_some(search);
-                let is_new = page.has_gap && !self.has_gap;
-                self.has_gap |= page.has_gap;
-                Page::Events(page.events, is_new)
+                Page::Events(page.events, !page.has_more && self.lacks_events().await?)
             }
             (Position::Sink(next), sink) => {
                 let Some((after, sink)) = next.take().zip(sink.as_ref()) else { return Ok(None) };
@@ -289,9 +300,9 @@ impl Format {
         let (name, version) = (&*event.name, event.version);
         let kind = self.kind.as_ref().filter(|_| !event.is_system).map(|it| &*it.rules.entity);
         let upcast = kind.map(|kind| upcast(kind, (name, version), &contents.payload));
-        match upcast.transpose().map_err(|error| failed(&error))?.unwrap_or_default() {
-            newest if newest.is_empty() => Ok(vec![cells(name, version, contents.json.clone())?]),
-            newest => {
+        match upcast.transpose().map_err(|error| failed(&error))?.flatten() {
+            None => Ok(vec![cells(name, version, contents.json.clone())?]),
+            Some(newest) => {
                 let row = |(Schema { name, version }, payload): (Schema, Bytes)| {
                     let json =
                         self.schemas.readable_event(entity.kind(), (name, version), &payload);
@@ -309,18 +320,16 @@ impl Format {
     }
 }
 
-/// Returns what the application makes of an event, or nothing if that is the event as it is stored.
+/// Returns what the application makes of an event, or `None` if that is the event as it is stored.
 fn upcast(
     kind: &dyn DynEntity,
     (name, version): (&str, u16),
     payload: &[u8],
-) -> Result<Vec<(Schema, Bytes)>, crate::codec::CodecError> {
+) -> Result<Option<Vec<(Schema, Bytes)>>, crate::codec::CodecError> {
     let events = kind.decode_event(name, version, payload)?;
-    let mut newest = events.encode()?;
-    if matches!(newest[..], [(schema, _)] if (schema.name, schema.version) == (name, version)) {
-        newest.clear();
-    }
-    Ok(newest)
+    let newest = events.encode()?;
+    let is_same = matches!(newest[..], [(it, _)] if (it.name, it.version) == (name, version));
+    Ok((!is_same).then_some(newest))
 }
 
 fn write_line(text: &mut Vec<u8>, line: &impl Serialize) {

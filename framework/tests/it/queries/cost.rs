@@ -45,8 +45,9 @@ async fn small_jobs_find_their_entities_beside_many_others() {
     }
     small.entity::<Player>("deleted").unwrap().delete().await.unwrap();
     let reads_beside = async |others: std::ops::Range<u32>| {
-        let keys = Vec::from_iter(others.map(|key| key.to_string()));
-        futures_util::future::join_all(keys.iter().map(|key| score(&node, key, &[1]))).await;
+        for keys in Vec::from_iter(others.map(|key| key.to_string())).chunks(50) {
+            futures_util::future::join_all(keys.iter().map(|key| score(&node, key, &[1]))).await;
+        }
         let before = disk.reads();
         let first = small.keys::<Player>(None, 2).await.unwrap();
         let rest = small.keys::<Player>(Some(&first[1]), 9).await.unwrap();

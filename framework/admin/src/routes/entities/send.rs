@@ -95,6 +95,9 @@ fn result(sent: Result<Sent, AskError>, user: &User) -> SendResult {
             let reply = sent.reply.filter(|_| user.payloads);
             return SendResult { outcome, rejected, reply, error: None };
         }
+        Err(AskError::Codec(duractor::codec::CodecError::Malformed { reason, .. })) => {
+            ErrorCode::InvalidRequest.because(reason)
+        }
         Err(AskError::Codec(error)) => ErrorCode::InvalidRequest.because(error),
         Err(AskError::Quarantined { entity, reason }) => ErrorCode::Rejected
             .because(format!("{entity} is quarantined: {}", visible(&reason, user).0)),

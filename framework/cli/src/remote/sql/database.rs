@@ -11,6 +11,7 @@ use duractor_admin::api::{Column, Table};
 use rusqlite::{
     Connection, Statement,
     config::DbConfig,
+    functions::FunctionFlags,
     params_from_iter,
     types::{Value as Cell, ValueRef},
 };
@@ -19,8 +20,8 @@ use sqlparser::ast::Expr;
 
 use super::{
     exact::{self, is_number},
-    plan::Plan,
-    rewrite::{Collation, rewrite},
+    plan::{Plan, SYNTAX},
+    rewrite::{Collation, MILLIS, rewrite},
 };
 use crate::{
     failure::{Exit, Failure, Result},
@@ -56,6 +57,9 @@ struct Loaded {
 impl From<rusqlite::Error> for Failure {
     fn from(error: rusqlite::Error) -> Self {
         match error {
+            rusqlite::Error::SqlInputError { msg, .. } if msg.ends_with("syntax error") => {
+                Exit::Usage.because(msg).hint(SYNTAX)
+            }
             rusqlite::Error::SqlInputError { msg, .. } => Exit::Usage.because(msg),
             error if error.to_string() == "integer overflow" => {
                 Exit::Usage.because(error).hint("sum(decimal(COLUMN)) has no limit")
@@ -99,9 +103,9 @@ fn quote(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
-fn definition(Column { name, ty, .. }: &Column, is_exact: bool) -> String {
+fn definition(Column { name, ty, .. }: &Column, exact: Option<Collation>) -> String {
     let ty = match ty {
-        _ if is_exact => "TEXT COLLATE decimal",
+        _ if let Some(exact) = exact => &format!("TEXT COLLATE {}", exact.name()),
         ColumnType::Integer => "INTEGER",
         ColumnType::Real => "REAL",
         ColumnType::Boolean => BOOLEAN,
@@ -112,8 +116,12 @@ fn definition(Column { name, ty, .. }: &Column, is_exact: bool) -> String {
     format!("{} {ty}", quote(name))
 }
 
-fn create(sqlite: &Connection, table: &Table, is_exact: impl Fn(usize) -> bool) -> Result {
-    let columns = table.columns.iter().enumerate().map(|(at, it)| definition(it, is_exact(at)));
+fn create(
+    sqlite: &Connection,
+    table: &Table,
+    exact: impl Fn(usize) -> Option<Collation>,
+) -> Result {
+    let columns = table.columns.iter().enumerate().map(|(at, it)| definition(it, exact(at)));
     Ok(sqlite.execute_batch(&format!("CREATE TABLE {} ({})", quote(&table.name), list(columns)))?)
 }
 
@@ -121,6 +129,18 @@ impl Database {
     pub(super) fn new() -> Result<Self> {
         let (sqlite, bad_time) = (open()?, Arc::new(OnceLock::new()));
         exact::register(&sqlite)?;
+        sqlite.create_scalar_function(
+            "millis",
+            1,
+            FunctionFlags::SQLITE_DETERMINISTIC,
+            |context| {
+                let time =
+                    context.get::<Option<String>>(0)?.as_deref().map(parse_sql_time).transpose();
+                let time =
+                    time.map_err(|it| rusqlite::Error::UserFunctionError(it.message.into()))?;
+                Ok(time.map(u64::cast_signed))
+            },
+        )?;
         let bad = bad_time.clone();
         let time = move |text: &str| {
             parse_sql_time(text).map_err(|failure| drop(bad.set(failure.message))).ok()
@@ -135,7 +155,8 @@ impl Database {
     /// Finds a query's mistakes before any row is read.
     pub(super) fn check(&self, plan: &Plan, tables: &[Table]) -> Result {
         let read = || tables.iter().filter(|table| plan.reads(&table.name));
-        read().try_for_each(|table| create(&self.sqlite, table, |_| false))?;
+        read().try_for_each(|table| create(&self.sqlite, table, |_| None))?;
+        check_comparisons(plan, &Vec::from_iter(read().flat_map(|table| &table.columns)))?;
         let checked = self.sqlite.prepare(&plan.text).map_err(|error| {
             let mut failure = Failure::from(error);
             let columns = |it: &Table| list(it.columns.iter().map(|column| &column.name));
@@ -158,7 +179,7 @@ impl Database {
     }
 
     pub(super) fn loader<'a>(&'a mut self, table: &'a Table) -> Result<Loader<'a>> {
-        create(&self.sqlite, table, |_| false)?;
+        create(&self.sqlite, table, |_| None)?;
         let values = list(table.columns.iter().map(|_| "?"));
         let insert = format!("INSERT INTO {} VALUES ({values})", quote(&table.name));
         let (sqlite, seen) = (&self.sqlite, vec![Seen::default(); table.columns.len()]);
@@ -169,15 +190,18 @@ impl Database {
         let Loaded { collations, has_tenants } = self.loaded;
         let mut statement = self.sqlite.prepare(&plan.text)?;
         let columns = statement.column_names().map(str::to_owned).collect();
-        if let Some(text) =
-            rewrite(&plan.query, collations).map_err(|it| Exit::Usage.because(it))?
-        {
+        if let Some(text) = rewrite(&plan.query, collations)? {
             statement = self.sqlite.prepare(&text)?;
         }
-        let types = Vec::from_iter(statement.columns().map(|it| it.decl_type().map(str::to_owned)));
+        let types = statement.columns().enumerate().map(|(at, it)| match it.decl_type() {
+            Some(BOOLEAN) => Some(ColumnType::Boolean),
+            Some(JSON) => Some(ColumnType::Json),
+            _ => plan.computed_type(at),
+        });
+        let types = Vec::from_iter(types);
         let row = |row: &rusqlite::Row<'_>| {
             let cells = types.iter().enumerate();
-            cells.map(|(at, ty)| Ok(value(row.get_ref(at)?, ty.as_deref()))).collect()
+            cells.map(|(at, ty)| Ok(value(row.get_ref(at)?, *ty))).collect()
         };
         let rows = statement.query_map([], row)?.collect::<rusqlite::Result<_>>()?;
         match self.bad_time.get() {
@@ -187,15 +211,32 @@ impl Database {
     }
 }
 
-/// Converts a cell of a result, given the type of the column that it comes from, if any.
-fn value(cell: ValueRef<'_>, ty: Option<&str>) -> Value {
+/// Refuses to compare a number with a string that is none, which SQLite orders after all numbers.
+fn check_comparisons(plan: &Plan, columns: &[&Column]) -> Result {
+    use ColumnType::{Boolean, Integer, Real};
+    for Column { name, ty, .. } in columns {
+        let mut alike = columns.iter().filter(|it| it.name.eq_ignore_ascii_case(name));
+        let text = plan.texts(name).into_iter().find(|text| text.parse::<f64>().is_err());
+        if let Some(text) =
+            text.filter(|_| alike.all(|it| matches!(it.ty, Integer | Real | Boolean)))
+        {
+            let hint = if *ty == Boolean { "write true or false without quotes" } else { MILLIS };
+            let why = format!("{name} is {}, but is compared with {text:?}", crate::text::name(ty));
+            return Err(Exit::Usage.because(why).hint(hint));
+        }
+    }
+    Ok(())
+}
+
+/// Converts a cell of a result, given its type if SQLite does not have it.
+fn value(cell: ValueRef<'_>, ty: Option<ColumnType>) -> Value {
     match (cell, ty) {
         (ValueRef::Null, _) => Value::Null,
-        (ValueRef::Integer(flag @ (0 | 1)), Some(BOOLEAN)) => (flag == 1).into(),
+        (ValueRef::Integer(flag @ (0 | 1)), Some(ColumnType::Boolean)) => (flag == 1).into(),
         (ValueRef::Integer(integer), _) => integer.into(),
         (ValueRef::Real(real), _) if real.is_finite() => real.into(),
         (ValueRef::Real(real), _) => real.to_string().into(),
-        (ValueRef::Text(text @ [b'{' | b'[', ..]), Some(JSON))
+        (ValueRef::Text(text @ [b'{' | b'[', ..]), Some(ColumnType::Json))
             if let Ok(nested) = serde_json::from_slice(text) =>
         {
             nested
@@ -234,20 +275,28 @@ impl Loader<'_> {
     }
 
     /// Makes the columns exact that need to be. A stored shape does not tell a decimal from other text,
-    /// so a column counts as one if all its values are numbers and the query agrees.
+    /// so the values and the query decide.
     pub(super) fn finish(self, plan: &Plan) -> Result {
         let Self { sqlite, insert, table, seen, all } = self;
         drop(insert);
-        let is_exact = |at: usize| {
-            let (Seen { wide, decimal, other }, name) = (seen[at], &table.columns[at].name);
-            let is_name =
-                ["tenant", "key", "to_key"].contains(&&**name) || plan.matches_as_text(name);
-            !other && (wide || decimal && !is_name)
+        let exact = |at: usize| {
+            let (Seen { wide, decimal, other }, Column { name, ty, .. }) =
+                (seen[at], &table.columns[at]);
+            let is_text = *ty == ColumnType::Text;
+            match () {
+                () if ["tenant", "key", "to_key"].contains(&&**name) => None,
+                () if decimal && plan.compares_with_number(name) => Some(Collation::Decimal),
+                () if other || is_text && !plan.texts(name).is_empty() => None,
+                () if decimal && is_text => Some(Collation::Numeral),
+                () if decimal => Some(Collation::Decimal),
+                () => wide.then_some(Collation::Whole),
+            }
         };
+        let is_exact = |at| exact(at).is_some();
         let mut cells = Vec::new();
         for (at, Column { name, ty, .. }) in table.columns.iter().enumerate() {
             let collation = (*ty == ColumnType::Time).then_some(Collation::Time);
-            let collation = is_exact(at).then_some(Collation::Decimal).or(collation);
+            let collation = exact(at).or(collation);
             all.collations.extend(collation.map(|it| (name.to_lowercase(), it)));
             let cell = quote(name);
             cells.push(if is_exact(at) { format!("CAST({cell} AS TEXT)") } else { cell });
@@ -256,7 +305,7 @@ impl Loader<'_> {
             // No table's name has a space.
             let name = quote(&table.name);
             sqlite.execute_batch(&format!("ALTER TABLE {name} RENAME TO \"as read\""))?;
-            create(sqlite, table, is_exact)?;
+            create(sqlite, table, exact)?;
             let copy = format!("INSERT INTO {name} SELECT {} FROM \"as read\"", list(cells));
             sqlite.execute_batch(&format!("{copy}; DROP TABLE \"as read\""))?;
         }

@@ -39,6 +39,7 @@ fn argument(context: &Context<'_>, index: usize) -> Result<Option<BigDecimal>> {
     let text = match context.get_raw(index) {
         ValueRef::Null => return Ok(None),
         ValueRef::Integer(integer) => return Ok(Some(integer.into())),
+        ValueRef::Real(real) if real.fract() == 0.0 => format!("{real}.0"),
         ValueRef::Real(real) => real.to_string(),
         // The operator `->` returns JSON, in which a string has quotes.
         ValueRef::Text(b"null") => return Ok(None),
@@ -55,17 +56,26 @@ fn divide(a: &BigDecimal, b: &BigDecimal) -> Option<BigDecimal> {
         .then(|| (a / b).with_scale_round(QUOTIENT_SCALE, RoundingMode::HalfUp).normalized())
 }
 
-/// Adds the collation `decimal`, the function of that name, and the functions that
+/// Divides as SQLite does, which drops the fraction if both numbers are integers.
+fn divide_whole(a: &BigDecimal, b: &BigDecimal) -> Option<BigDecimal> {
+    match a.fractional_digit_count().max(b.fractional_digit_count()) {
+        ..=0 if !b.is_zero() => Some(((a - a % b) / b).with_scale(0)),
+        _ => divide(a, b),
+    }
+}
+
+/// Adds the collations of numbers, the function `decimal`, and the functions that
 /// [`rewrite`](super::rewrite) puts in place of SQLite's arithmetic.
 pub(super) fn register(sqlite: &Connection) -> Result<()> {
     type Function = fn(&[BigDecimal]) -> Option<BigDecimal>;
-    let functions: [(&str, i32, Function); 9] = [
+    let functions: [(&str, i32, Function); 10] = [
         ("decimal", 1, |it| Some(it[0].clone())),
         ("decimal_abs", 1, |it| Some(it[0].abs())),
         ("decimal_add", 2, |it| Some(&it[0] + &it[1])),
         ("decimal_sub", 2, |it| Some(&it[0] - &it[1])),
         ("decimal_mul", 2, |it| Some(&it[0] * &it[1])),
         ("decimal_div", 2, |it| divide(&it[0], &it[1])),
+        ("decimal_whole_div", 2, |it| divide_whole(&it[0], &it[1])),
         ("decimal_rem", 2, |it| (!it[1].is_zero()).then(|| &it[0] % &it[1])),
         ("decimal_round", 1, |it| Some(it[0].with_scale_round(0, RoundingMode::HalfUp))),
         ("decimal_round", 2, |it| {
@@ -84,6 +94,8 @@ pub(super) fn register(sqlite: &Connection) -> Result<()> {
     sqlite.create_window_function("decimal_sum", 1, flags, Total::Sum)?;
     sqlite.create_window_function("decimal_total", 1, flags, Total::SumOrZero)?;
     sqlite.create_window_function("decimal_avg", 1, flags, Total::Average)?;
+    sqlite.create_collation("numeral", |a, b| compare(a, b).then(a.cmp(b)))?;
+    sqlite.create_collation("whole", compare)?;
     sqlite.create_collation("decimal", compare)
 }
 

@@ -94,6 +94,10 @@ impl Remote<'_> {
             }
             loader.finish(&plan)?;
         }
+        let bar = progress_bar(!self.out.json, 0, "{spinner} {elapsed:>3} computing the result");
+        if !bar.is_hidden() {
+            bar.enable_steady_tick(Duration::from_millis(200));
+        }
         database.run(&plan)
     }
 

@@ -5,12 +5,15 @@
 
 use std::{collections::BTreeSet, convert::Infallible, ops::ControlFlow};
 
-use duractor::{inspect::TableContents, tenant::Tenant};
+use duractor::{
+    inspect::{ColumnType, TableContents},
+    tenant::Tenant,
+};
 use duractor_admin::api::Table;
 use sqlparser::{
     ast::{
         BinaryOperator as Op, Expr, InTarget, ObjectName, Query, Select, SelectItem, Statement,
-        TableFactor, Value, Visit, Visitor,
+        TableFactor, UnaryOperator, Value, Visit, Visitor,
     },
     dialect::SQLiteDialect,
     parser::Parser,
@@ -23,6 +26,9 @@ use crate::failure::{Exit, Result};
 const MAX_PARTS: usize = 32;
 /// The most characters of a query that the audit log records.
 const MAX_AUDITED: usize = 2_000;
+
+/// The hint for a syntax error.
+pub(super) const SYNTAX: &str = "a name that is a keyword needs double quotes, as in \"order\"";
 
 /// A parsed query.
 pub(super) struct Plan {
@@ -39,8 +45,10 @@ struct Found {
     /// The names of all tables, whether or not they are in `tables`.
     relations: Vec<String>,
     has_wildcard: bool,
-    /// The columns that are matched against text.
-    texts: BTreeSet<String>,
+    /// The columns that are compared with a string, and those strings.
+    texts: BTreeSet<(String, String)>,
+    /// The columns that are compared with a number.
+    numbers: BTreeSet<String>,
 }
 
 /// A comparison of a column with one expression, or with several of which it equals one.
@@ -63,9 +71,11 @@ impl Plan {
     pub(super) fn new(text: &str) -> Result<Self> {
         let text = text.trim_start_matches('\u{feff}');
         let invalid = |error: &dyn std::fmt::Display| Exit::Usage.because(error);
-        let statements = Parser::parse_sql(&SQLiteDialect {}, text).map_err(|it| invalid(&it))?;
+        let statements = Parser::parse_sql(&SQLiteDialect {}, text);
+        let statements = statements.map_err(|it| invalid(&it).hint(SYNTAX))?;
         let Ok([Statement::Query(query)]) = <[_; 1]>::try_from(statements) else {
-            let hint = "`duractor send` changes entities";
+            let hint =
+                "`duractor sql` alone lists the tables, and `duractor send` changes entities";
             return Err(invalid(&"expected one SELECT statement").hint(hint));
         };
         let tokens =
@@ -86,9 +96,24 @@ impl Plan {
         self.found.has_wildcard || self.tokens.iter().any(is_named)
     }
 
-    /// Returns whether the query tests a column for being equal to a string.
-    pub(super) fn matches_as_text(&self, column: &str) -> bool {
-        self.found.texts.contains(&column.to_lowercase())
+    /// Returns the strings that the query compares a column with.
+    pub(super) fn texts(&self, column: &str) -> Vec<&str> {
+        let all = self.found.texts.iter().filter(|(name, _)| *name == column.to_lowercase());
+        all.map(|(_, text)| &**text).collect()
+    }
+
+    pub(super) fn compares_with_number(&self, column: &str) -> bool {
+        self.found.numbers.contains(&column.to_lowercase())
+    }
+
+    /// Returns the type of a column of the result, if the query computes a boolean or JSON for it.
+    pub(super) fn computed_type(&self, at: usize) -> Option<ColumnType> {
+        let items = self.query.body.as_select()?.projection.get(..=at)?;
+        let exprs = items.iter().map(|item| match item {
+            SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => Some(expr),
+            _ => None,
+        });
+        type_of(exprs.collect::<Option<Vec<_>>>()?[at])
     }
 
     /// Returns the query with `?` for its values and without its comments, because they may be keys
@@ -156,6 +181,50 @@ fn text_of(expr: &Expr) -> Option<String> {
     match &literal.value {
         Value::SingleQuotedString(text) => Some(text.clone()),
         Value::Number(digits, _) => digits.parse::<i64>().ok().map(|number| number.to_string()),
+        _ => None,
+    }
+}
+
+pub(super) fn is_comparison(op: &Op) -> bool {
+    matches!(op, Op::Eq | Op::NotEq | Op::Lt | Op::LtEq | Op::Gt | Op::GtEq)
+}
+
+pub(super) fn is_number_literal(expr: &Expr) -> bool {
+    match expr {
+        Expr::UnaryOp { op: UnaryOperator::Minus, expr } => is_number_literal(expr),
+        expr => matches!(expr, Expr::Value(it) if matches!(it.value, Value::Number(..))),
+    }
+}
+
+/// Returns the type of an expression, if it is one that SQLite does not have.
+fn type_of(expr: &Expr) -> Option<ColumnType> {
+    const JSON: [&str; 10] = [
+        "json",
+        "json_array",
+        "json_object",
+        "json_group_array",
+        "json_group_object",
+        "json_insert",
+        "json_patch",
+        "json_remove",
+        "json_replace",
+        "json_set",
+    ];
+    match expr {
+        Expr::Nested(inner) => type_of(inner),
+        Expr::BinaryOp { op: Op::Arrow, .. } => Some(ColumnType::Json),
+        Expr::Function(it) if JSON.contains(&&*last_name(&it.name)) => Some(ColumnType::Json),
+        Expr::BinaryOp { op, .. } if !is_comparison(op) && !matches!(op, Op::And | Op::Or) => None,
+        Expr::Value(it) if !matches!(it.value, Value::Boolean(_)) => None,
+        Expr::BinaryOp { .. }
+        | Expr::Value(_)
+        | Expr::UnaryOp { op: UnaryOperator::Not, .. }
+        | Expr::Between { .. }
+        | Expr::Exists { .. }
+        | Expr::In { .. }
+        | Expr::IsNull(_)
+        | Expr::IsNotNull(_)
+        | Expr::Like { .. } => Some(ColumnType::Boolean),
         _ => None,
     }
 }
@@ -245,15 +314,17 @@ impl Visitor for Found {
 
     fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<Infallible> {
         let operands = match expr {
-            Expr::BinaryOp { left, op: Op::Eq | Op::NotEq, right } => vec![&**left, right],
+            Expr::BinaryOp { left, op, right } if is_comparison(op) => vec![&**left, right],
+            Expr::Between { expr, low, high, .. } => vec![&**expr, low, high],
             Expr::In { expr, target: InTarget::List(list), .. } => {
                 list.iter().chain([&**expr]).collect()
             }
             _ => Vec::new(),
         };
-        let is_string = |it: &&Expr| matches!(it, Expr::Value(it) if matches!(it.value, Value::SingleQuotedString(_)));
-        if operands.iter().any(is_string) {
-            self.texts.extend(operands.into_iter().filter_map(column_of).map(|(_, name)| name));
+        for (_, column) in operands.iter().copied().filter_map(column_of) {
+            let texts = operands.iter().filter(|it| !is_number_literal(it)).copied();
+            self.texts.extend(texts.filter_map(text_of).map(|text| (column.clone(), text)));
+            self.numbers.extend(operands.iter().copied().any(is_number_literal).then_some(column));
         }
         ControlFlow::Continue(())
     }

@@ -14,6 +14,9 @@ use crate::{
 
 const TOKEN: &str = "the-benchmark-token";
 const ROUNDS: usize = 5;
+const LOADED_ROUNDS: usize = 3;
+/// How long the rate of commands is measured before and after a query.
+const QUIET: Duration = Duration::from_secs(4);
 const SMALL_KIND: usize = 100;
 const QUERY: [&str; 2] = ["sql", "SELECT key, balance FROM wallet WHERE balance < 0"];
 const EXPORT: [&str; 3] = ["export", "--kind", "wallet"];
@@ -105,17 +108,24 @@ async fn measure(node: &Node, cli: &Cli<'_>, args: &cli::Sql) -> Result<Row> {
         });
     }
     let (mut ratios, mut loaded) = (Vec::new(), Vec::new());
-    for _ in 0..ROUNDS {
-        let start = done.load(Relaxed);
-        let took = cli.time(&QUERY).await?;
-        let middle = done.load(Relaxed);
-        sleep(Duration::from_secs_f64(took / 1e3)).await;
-        ratios.push((middle - start) as f64 / (done.load(Relaxed) - middle).max(1) as f64);
-        loaded.push(took);
+    let rate = async |during: Option<&[&str]>| -> Result<(f64, f64)> {
+        let (start, began) = (done.load(Relaxed), Instant::now());
+        match during {
+            Some(query) => drop(cli.time(query).await?),
+            None => sleep(QUIET).await,
+        }
+        let ms = began.elapsed().as_secs_f64() * 1e3;
+        Ok(((done.load(Relaxed) - start) as f64 / ms, ms))
+    };
+    for _ in 0..LOADED_ROUNDS {
+        let (before, (during, ms)) = (rate(None).await?.0, rate(Some(&QUERY)).await?);
+        ratios.push(2.0 * during / (before + rate(None).await?.0));
+        loaded.push(ms);
     }
     if let Some(ended) = callers.try_join_next() {
         ended??;
     }
     [&mut ratios, &mut loaded].into_iter().for_each(|all| all.sort_by(f64::total_cmp));
-    Ok(row.number("loaded_query_ms", loaded[ROUNDS / 2]).number("rate_kept", ratios[ROUNDS / 2]))
+    let middle = LOADED_ROUNDS / 2;
+    Ok(row.number("loaded_query_ms", loaded[middle]).number("rate_kept", ratios[middle]))
 }

@@ -1,4 +1,6 @@
-//! An application with its own recorder. A separate binary, because the recorder is process-wide.
+//! An application with its own recorder.
+
+use std::{env, process::Command};
 
 use axum::{body::Body, http::Request};
 use duractor::{Node, config::Loader};
@@ -9,8 +11,17 @@ use duractor_admin::{
 use http_body_util::BodyExt;
 use metrics_exporter_prometheus::PrometheusBuilder;
 
+/// Set in the test's own process, which it needs because the recorder is process-wide.
+const IS_ALONE: &str = "OWN_RECORDER_TEST";
+
 #[tokio::test]
 async fn both_the_route_and_the_recorder_have_the_metrics() {
+    if env::var_os(IS_ALONE).is_none() {
+        let mut alone = Command::new(env::current_exe().unwrap());
+        let output = alone.arg("own_recorder::").env(IS_ALONE, "1").output().unwrap();
+        let text = String::from_utf8_lossy(&output.stdout);
+        return assert!(text.contains("ok. 1 passed"), "{text}");
+    }
     let recorder = PrometheusBuilder::new().install_recorder().unwrap();
     let dir = tempfile::tempdir().unwrap();
     let loader = Loader::new().set("node.data_dir", dir.path().display().to_string());
