@@ -77,7 +77,7 @@ impl Remote<'_> {
     ) -> Result {
         let Some(limit) = wait.wait else {
             if !is_purged(&last.print(self.out, show)) && !self.out.json {
-                self.out.note("The nodes remove the data in the background; `duractor entity erasure KIND KEY --wait` waits for that.");
+                self.out.note("The nodes remove the data in the background; `duractor entities erasure KIND KEY --wait` waits for that.");
             }
             return Ok(());
         };

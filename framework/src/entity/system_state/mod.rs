@@ -81,6 +81,9 @@ pub fn is_reserved(name: &str) -> bool {
     name.starts_with(RESERVED)
 }
 
+/// The names of the events with which a delivery, a reminder and a call begin.
+pub(crate) const WORK_EVENTS: [&str; 3] = ["duractor.deliver", "duractor.remind", "duractor.call"];
+
 /// A system event in an entity's stream.
 #[derive(Debug, Clone, PartialEq, Eq, Event)]
 pub(crate) enum Reserved {

@@ -45,7 +45,10 @@ use crate::{
     },
     services::{
         coordination::{Holding, Inspect, Locks, Permits, Semaphores},
-        query::keys::is_deleted,
+        query::{
+            keys::is_deleted,
+            listing::{all_if_few, with_work},
+        },
         schedule::{Schedules, occurrences},
         schemas::StoredSchemas,
         singleton::AllSingletons,
@@ -103,17 +106,21 @@ pub(super) async fn answer(
             // The framework's own entities make no deliveries.
             let wanted = |entity: &EntityId| !is_reserved(entity.kind());
             let visit = |entity| abandoned(shared, entity);
-            Reply::of(&scan::step(journal, (from, limit), wanted, visit).await?)
+            let few = with_work(journal, (from.shard, from.entity.as_ref())).await;
+            Reply::of(&scan::step(journal, (from, limit), few, wanted, visit).await?)
         }
         Query::Calls { from, limit } => {
             let wanted = |entity: &EntityId| !is_reserved(entity.kind());
-            Reply::of(&scan::step(journal, (from, limit), wanted, |it| calls(shared, it)).await?)
+            let few = with_work(journal, (from.shard, from.entity.as_ref())).await;
+            Reply::of(
+                &scan::step(journal, (from, limit), few, wanted, |it| calls(shared, it)).await?,
+            )
         }
         Query::Rollback { from, limit, release } => {
             let rollback = Rollback::new(StoredSchemas::of(shared).await?.0, release);
             let wanted = |entity: &EntityId| !is_reserved(entity.kind());
             let visit = |entity| rollback.visit(shared, entity);
-            Reply::of(&scan::step(journal, (from, limit), wanted, visit).await?)
+            Reply::of(&scan::step(journal, (from, limit), None, wanted, visit).await?)
         }
         Query::ChangeCall { entity, number, change } => {
             let kind = registry(shared, &entity)?;
@@ -139,9 +146,12 @@ pub(super) async fn answer(
             Reply::of(&retry(shared, shard, &entity, (number, force), until).await?)
         }
         Query::Locks { from, limit } => {
-            let wanted = |entity: &EntityId| [LOCK, SEMAPHORE].contains(&entity.kind());
+            let mut filter = duractor_journal::follow::Filter::default();
+            filter.kinds = [LOCK, SEMAPHORE].map(Into::into).into();
+            let few = all_if_few(journal, (from.shard, from.entity.as_ref()), &filter).await;
+            let wanted = |entity: &EntityId| filter.matches_entity(entity);
             let visit = |entity| holding(shared, entity);
-            Reply::of(&scan::step(journal, (from, limit), wanted, visit).await?)
+            Reply::of(&scan::step(journal, (from, limit), few, wanted, visit).await?)
         }
         Query::Delete { entity } => {
             Reply::of(&delete::execute(shared, shard, &entity, until).await?)

@@ -28,10 +28,11 @@ pub(super) const MAX_GAPS: usize = 100;
 pub(crate) type Visit<'a, T> = BoxFuture<'a, Result<Vec<(u64, T)>, String>>;
 
 /// Visits the `wanted` entities after `from` until it has `limit` items, the time is up, or the
-/// shard ends.
+/// shard ends. `few` has all the candidates after `from`, if they are known.
 pub(crate) async fn step<'a, T: Send + 'a>(
     journal: &dyn Journal,
     (from, limit): (Cursor, usize),
+    mut few: Option<Vec<EntityId>>,
     wanted: impl Fn(&EntityId) -> bool + Sync,
     visit: impl Fn(EntityId) -> Visit<'a, T> + Sync,
 ) -> Result<Scanned<T>, AskError> {
@@ -42,9 +43,12 @@ pub(crate) async fn step<'a, T: Send + 'a>(
     let mut unfinished = from.item.and(from.entity.clone());
     let mut after = from.entity.clone();
     loop {
-        let batch = journal.entities(shard, after.as_ref(), BATCH).await;
+        let (batch, is_all) = match few.take() {
+            Some(few) => (Ok(few), true),
+            None => (journal.entities(shard, after.as_ref(), BATCH).await, false),
+        };
         let batch = batch.map_err(AskError::journal)?;
-        let last = batch.last().filter(|_| batch.len() == BATCH).cloned();
+        let last = batch.last().filter(|_| !is_all && batch.len() == BATCH).cloned();
         let mut visits = Vec::new();
         for entity in unfinished.take().into_iter().chain(batch).filter(&wanted) {
             let read = visit(entity.clone());

@@ -1,13 +1,19 @@
 //! Listing the entities of a shard that match a filter, at a cost that follows their number.
 
-use duractor_journal::{EntityId, Journal, ShardId, follow::Filter};
+use duractor_journal::{EntityId, Head, Journal, ShardId, follow::Filter};
+use futures_util::TryStreamExt;
 
-use crate::entity::{error::AskError, system_state::is_reserved};
+use crate::entity::{
+    error::AskError,
+    system_state::{WORK_EVENTS, is_reserved},
+};
 
 /// The number of entities, of any kind, that are scanned at a time.
 pub(super) const SCAN_LIMIT: usize = 1024;
 /// A scan with fewer matches than this looks for the others in the journal's index.
 pub(super) const SPARSE: usize = SCAN_LIMIT / 16;
+/// The number of entities beyond which a scan finds those with work.
+const MAX_WITH_WORK: usize = 32_768;
 
 /// Returns the next of the application's entities that match. Also returns the entity after which
 /// to continue, unless the shard has no more.
@@ -32,7 +38,7 @@ pub(crate) async fn next_entities(
 }
 
 /// Returns all matches after an entity, if the journal can find them without a scan.
-pub(super) async fn all_if_few(
+pub(crate) async fn all_if_few(
     journal: &dyn Journal,
     (shard, after): (ShardId, Option<&EntityId>),
     filter: &Filter,
@@ -41,7 +47,36 @@ pub(super) async fn all_if_few(
     if after.is_some_and(|after| !filter.matches_entity(after)) {
         return None;
     }
-    let mut all = journal.few_entities(shard, filter.clone()).await?;
+    Some(following(journal.few_entities(shard, filter.clone()).await?, after))
+}
+
+/// Returns the entities after one that may have deliveries, reminders or calls, if they are few.
+/// Such an entity has the event that began the work, unless it has deleted some.
+pub(crate) async fn with_work(
+    journal: &dyn Journal,
+    (shard, after): (ShardId, Option<&EntityId>),
+) -> Option<Vec<EntityId>> {
+    let mut filter = Filter::default();
+    // No entity has this kind, so only the names match.
+    (filter.kinds, filter.always) =
+        (vec![WORK_EVENTS[0].into()], WORK_EVENTS.map(Into::into).into());
+    let mut all = journal.few_entities(shard, filter).await?;
+    let mut deletions = journal.deletions(shard);
+    while let Some(chunk) = deletions.try_next().await.ok()? {
+        let kept = chunk.into_iter().filter(|(_, to)| *to != Head::ERASED.deleted_to);
+        all.extend(kept.map(|(entity, _)| entity));
+        if all.len() > MAX_WITH_WORK {
+            return None;
+        }
+    }
+    all.retain(|entity| !is_reserved(entity.kind()));
+    Some(following(all, after))
+}
+
+/// Returns those after an entity, in the order of a listing.
+fn following(mut all: Vec<EntityId>, after: Option<&EntityId>) -> Vec<EntityId> {
     all.retain(|it| after.is_none_or(|after| (it.hash64(), it) > (after.hash64(), after)));
-    Some(all)
+    all.sort_by(|a, b| (a.hash64(), a).cmp(&(b.hash64(), b)));
+    all.dedup();
+    all
 }

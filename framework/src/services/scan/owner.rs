@@ -18,7 +18,7 @@ use crate::{
     },
     services::{
         inspect::{Cursor, system_state},
-        query::listing::next_entities,
+        query::listing::{next_entities, with_work},
         workflow::{find_run, progress_in},
     },
     support::task::deadline,
@@ -53,12 +53,19 @@ async fn step(
         let found = visit(shared, subject, entity).await?;
         return Ok(Step { items: Vec::from_iter(found), next: None });
     }
+    let mut few = match subject {
+        Subject::Work => with_work(&*shared.journal, (shard, after.as_ref())).await,
+        Subject::State | Subject::Run => None,
+    };
     let end = deadline(STEP_TIME);
     let at = |entity| Some(Cursor { shard, entity, item: None });
     let (mut items, mut bytes) = (Vec::new(), 0);
     loop {
-        let (listed, last) =
-            next_entities(&*shared.journal, (shard, after.as_ref()), &filter).await?;
+        let (journal, from) = (&*shared.journal, (shard, after.as_ref()));
+        let (listed, last) = match few.take() {
+            Some(few) => (few.into_iter().filter(|it| filter.matches_entity(it)).collect(), None),
+            None => next_entities(journal, from, &filter).await?,
+        };
         let mut visits = Vec::new();
         for entity in listed {
             let visited = visit(shared, subject, entity.clone());

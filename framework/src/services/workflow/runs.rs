@@ -166,7 +166,7 @@ pub(super) async fn list(inbound: Inbound<List>) -> Result<Json<Scanned<RunInfo>
     let is_unfinished = matches!(status, Some(RunStatus::Running | RunStatus::Terminated));
     // Only a scan has a cursor within a run.
     if !is_unfinished || from.item.is_some() || !unfinished::covers(shared, shard, &filter.kinds) {
-        return scan_step(&*shared.journal, (from, limit), wanted, visit).await.map(Json);
+        return scan_step(&*shared.journal, (from, limit), None, wanted, visit).await.map(Json);
     }
     let runs = unfinished::after(shared, (shard, from.entity.as_ref()), limit, wanted).await;
     let Some(runs) = runs.map_err(AskError::journal)? else {

@@ -56,6 +56,9 @@ async fn small_jobs_find_their_entities_beside_many_others() {
         assert_eq!(keys, Vec::from_iter(states.iter().map(|it| it.entity.local_key())));
         keys.sort();
         assert_eq!(keys, ["a", "b", "c"]);
+        let (inspector, from) = (node.inspect(), duractor::inspect::Cursor::default);
+        assert!(inspector.calls(from(), 9).await.next.is_none());
+        assert!(inspector.abandoned(from(), 9).await.next.is_none());
         disk.reads() - before
     };
     let (few, many) = (reads_beside(0..2_100).await, reads_beside(2_100..6_300).await);

@@ -99,7 +99,9 @@ impl Meter {
 
     #[command]
     fn tick() -> Effect<Self, ()> {
-        Self::persist(Change::Attached { file: Vec::new() }).no_reply()
+        Self::persist(Change::Attached { file: Vec::new() })
+            .deliver::<Asset, _>("copy", Refuse)
+            .no_reply()
     }
 }
 
@@ -217,8 +219,10 @@ async fn deleted_events_and_failing_deliveries_are_reported() {
     until_says("have been deleted", events).await;
 
     served.node.entity::<Asset>("b").unwrap().forward().await.unwrap();
-    let failing = "SELECT error FROM pending_work WHERE failures > 0";
-    until_says("out of order", async || served.run_with("sql", failing).await).await;
+    // The meter's delivery is only in its snapshot.
+    let failing = "SELECT group_concat(key ORDER BY key) AS keys FROM pending_work \
+                   WHERE failures > 0 AND error LIKE '%out of order%'";
+    until_says("a,b", async || served.run_with("sql", failing).await).await;
     served.kill().await;
 }
 
