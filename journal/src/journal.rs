@@ -485,7 +485,8 @@ pub trait Journal: Send + Sync + 'static {
 
     /// Returns all of a shard's [`entities`](Journal::entities) that match a filter without tags and
     /// times, in the same order, if they are few and an index finds them. Defaults to `None`, also in
-    /// a wrapper.
+    /// a wrapper. The names in [`Filter::always`] add the entities that have such an event, and all
+    /// that have deleted any event.
     fn few_entities(&self, shard: ShardId, filter: Filter) -> BoxFuture<'_, Option<Vec<EntityId>>> {
         let _ = (shard, filter);
         Box::pin(future::ready(None))

@@ -1,7 +1,6 @@
 //! Listing the entities of a shard that match a filter, at a cost that follows their number.
 
-use duractor_journal::{EntityId, Head, Journal, ShardId, follow::Filter};
-use futures_util::TryStreamExt;
+use duractor_journal::{EntityId, Journal, ShardId, follow::Filter};
 
 use crate::entity::{
     error::AskError,
@@ -12,8 +11,6 @@ use crate::entity::{
 pub(super) const SCAN_LIMIT: usize = 1024;
 /// A scan with fewer matches than this looks for the others in the journal's index.
 pub(super) const SPARSE: usize = SCAN_LIMIT / 16;
-/// The number of entities beyond which a scan finds those with work.
-const MAX_WITH_WORK: usize = 32_768;
 
 /// Returns the next of the application's entities that match. Also returns the entity after which
 /// to continue, unless the shard has no more.
@@ -61,22 +58,12 @@ pub(crate) async fn with_work(
     (filter.kinds, filter.always) =
         (vec![WORK_EVENTS[0].into()], WORK_EVENTS.map(Into::into).into());
     let mut all = journal.few_entities(shard, filter).await?;
-    let mut deletions = journal.deletions(shard);
-    while let Some(chunk) = deletions.try_next().await.ok()? {
-        let kept = chunk.into_iter().filter(|(_, to)| *to != Head::ERASED.deleted_to);
-        all.extend(kept.map(|(entity, _)| entity));
-        if all.len() > MAX_WITH_WORK {
-            return None;
-        }
-    }
     all.retain(|entity| !is_reserved(entity.kind()));
     Some(following(all, after))
 }
 
-/// Returns those after an entity, in the order of a listing.
+/// Returns those that a listing has after an entity.
 fn following(mut all: Vec<EntityId>, after: Option<&EntityId>) -> Vec<EntityId> {
     all.retain(|it| after.is_none_or(|after| (it.hash64(), it) > (after.hash64(), after)));
-    all.sort_by(|a, b| (a.hash64(), a).cmp(&(b.hash64(), b)));
-    all.dedup();
     all
 }

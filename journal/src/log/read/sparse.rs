@@ -14,14 +14,14 @@ use crate::{
         cursor::Cursor,
         file_set::{Files, Source},
         read_mode::{ReadMiss, ReadMode},
-        sealed::{Emptied, Sealed},
+        sealed::{Deleting, Sealed},
     },
 };
 
 /// The most events that are read.
 const MAX_EVENTS: u64 = 16_384;
-/// The most entities of one kind that a sealed file remembers as emptied.
-const MAX_EMPTIED: usize = 1_024;
+/// The most entities of one kind that a sealed file remembers.
+const MAX_DELETING: usize = 1_024;
 
 /// Implements [`Journal::few_entities`](crate::Journal::few_entities), for the entries up to `end`.
 /// Call this on a thread that may block.
@@ -41,17 +41,23 @@ pub(crate) fn few_entities(
     }
     // These are read afterwards, so they include every deletion that has hidden an event.
     let set = files.now();
+    let by_name = !filter.always.is_empty();
     let mut add = |entity: &EntityId| {
-        found.extend(filter.matches_entity(entity).then(|| (entity.hash64(), entity.clone())));
+        let may_match = by_name || filter.matches_entity(entity);
+        found.extend(may_match.then(|| (entity.hash64(), entity.clone())));
     };
     for source in set.of(shard).iter().filter(|source| source.has_deletions()) {
         match source {
             Source::Live(live) => live.with(|index| index.with_deletions().for_each(&mut add)),
             Source::Sealed(sealed) => {
-                for (kind, entities) in emptied(sealed)? {
+                for ((kind, is_emptied), entities) in deleting(sealed)? {
                     match entities {
+                        _ if !is_emptied && !by_name => {}
                         Some(entities) => entities.iter().for_each(&mut add),
-                        None if filter.kinds.is_empty() || filter.kinds.contains(kind) => {
+                        None if by_name
+                            || filter.kinds.is_empty()
+                            || filter.kinds.contains(kind) =>
+                        {
                             return Ok(None);
                         }
                         None => {}
@@ -65,21 +71,22 @@ pub(crate) fn few_entities(
     Ok(Some(found.into_iter().map(|(_, entity)| entity).filter(is_listed).collect()))
 }
 
-/// Returns the entities that a file may have left without events. The first call reads its index.
-fn emptied(sealed: &Arc<Sealed>) -> Result<&Emptied, JournalError> {
-    if let Some(known) = sealed.emptied.get() {
+/// Returns the entities that have a deletion in a file. The first call reads its index.
+fn deleting(sealed: &Arc<Sealed>) -> Result<&Deleting, JournalError> {
+    if let Some(known) = sealed.deleting.get() {
         return Ok(known);
     }
-    let mut kinds = Emptied::new();
+    let mut kinds = Deleting::new();
     let mut cursor = Cursor::new(sealed.clone(), Box::new(|_| true))?;
     while let Some(entity) = cursor.front().map(|(_, entity)| entity.clone()) {
-        if cursor.take(&entity)?.is_some_and(|index| index.deleted_to >= Some(index.last_seq)) {
-            let entities = kinds.entry(entity.kind().to_owned()).or_insert(Some(Vec::new()));
-            entities.take_if(|it| it.len() == MAX_EMPTIED);
+        if let Some(index) = cursor.take(&entity)?.filter(|index| index.deleted_to.is_some()) {
+            let group = (entity.kind().to_owned(), index.deleted_to >= Some(index.last_seq));
+            let entities = kinds.entry(group).or_insert(Some(Vec::new()));
+            entities.take_if(|it| it.len() == MAX_DELETING);
             if let Some(entities) = entities {
                 entities.push(entity);
             }
         }
     }
-    Ok(sealed.emptied.get_or_init(|| kinds))
+    Ok(sealed.deleting.get_or_init(|| kinds))
 }

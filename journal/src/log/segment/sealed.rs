@@ -106,12 +106,12 @@ pub(crate) struct Sealed {
     /// The key of the newest event's time, once it has been read.
     newest: OnceLock<Option<u64>>,
     /// Set by the first listing that needs it.
-    pub emptied: OnceLock<Emptied>,
+    pub deleting: OnceLock<Deleting>,
 }
 
-/// The entities whose deletions in a file may cover all their events, by kind. A kind that has many
-/// has `None`.
-pub(crate) type Emptied = std::collections::BTreeMap<String, Option<Vec<EntityId>>>;
+/// The entities with deletions in a file, by their kind and by whether those may cover all their
+/// events. A group that is large has `None`.
+pub(crate) type Deleting = std::collections::BTreeMap<(String, bool), Option<Vec<EntityId>>>;
 
 impl Sealed {
     /// Opens a stored file, which may be packed.
@@ -175,7 +175,7 @@ impl Sealed {
             is_summarized: AtomicBool::new(false),
             objects: None,
             newest: OnceLock::new(),
-            emptied: OnceLock::new(),
+            deleting: OnceLock::new(),
         };
         if !header.kind.is_sealed() {
             return Err(JournalError::corrupt(sealed.path, 0, "not a sealed file"));
