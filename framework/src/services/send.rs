@@ -206,12 +206,18 @@ impl Inspector {
             .map(|it| it.0)
             .zip(decoder)
             .ok_or_else(|| AskError::unknown_command(kind, command))?;
+        let shape =
+            |version| schemas.shape(kind, Subject::Command { name: command.clone(), version });
+        let only_lacks_fields = |earlier: &u16| {
+            let [then, now] = [*earlier, version].map(|it| shape(it).map(Shape::columns));
+            matches!((then, now), (Ok(then), Ok(now))
+                if then.len() < now.len() && then.iter().all(|it| now.contains(it)))
+        };
         let encode = |entity: &EntityId, version, json: &RawValue| {
             let malformed = |reason: String| {
                 AskError::Codec(CodecError::Malformed { name: command.clone(), version, reason })
             };
-            let shape = schemas.shape(kind, Subject::Command { name: command.clone(), version });
-            let shape = shape.map_err(|error| malformed(error.to_string()))?;
+            let shape = shape(version).map_err(|error| malformed(error.to_string()))?;
             let payload = shape.message_from_json(json.get(), Unknown::Refused);
             let payload = Bytes::from(payload.map_err(|error| malformed(error.to_string()))?);
             // A type can refuse a value that fits its shape.
@@ -230,9 +236,9 @@ impl Inspector {
         let send = async |tenant: &Tenant, key: &str, json: &RawValue| {
             let (entity, from) =
                 (tenant.entity_id(kind, key)?, tenant.entity_id(SENDER_KIND, name)?);
-            // JSON that was written for an earlier version means what it meant then.
+            // JSON that was written before fields were added gets their defaults.
             let mut call = encode(&entity, version, json);
-            for version in (1..version).rev() {
+            for version in (1..version).rev().filter(only_lacks_fields) {
                 call = call.or_else(|error| encode(&entity, version, json).or(Err(error)));
             }
             let call = call?;

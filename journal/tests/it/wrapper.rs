@@ -17,11 +17,12 @@ use tokio::sync::Semaphore;
 
 /// The defaulted methods that call the wrapper's own methods. The documentation of `Journal` lists
 /// them too.
-const DERIVED: [&str; 11] = [
+const DERIVED: [&str; 12] = [
     "append",
     "append_all",
     "backlog",
     "entities_with_last_event",
+    "few_entities",
     "find_requests",
     "finds_requests_quickly",
     "follow",
