@@ -125,19 +125,23 @@ async fn health_follows_the_problems_of_backups_and_of_the_admin_api() {
     let backup = served.admin.backup().unwrap();
     backup.create().await.unwrap();
     let mut stream = Stream::open(&served, ROOT, None).await.unwrap();
+    let mut expect = async |health: &str| {
+        let event = timeout(PATIENCE / 2, stream.next()).await.ok().flatten().unwrap_or_default();
+        assert_eq!(event["health"], health, "{}", served.get(STATUS).await["problems"]);
+    };
 
     std::fs::rename(&share, &away).unwrap();
     backup.request_full(None).await.unwrap();
-    assert_eq!(stream.next().await.unwrap()["health"], "degraded");
+    expect("degraded").await;
     let problems = served.get(STATUS).await["problems"].to_string();
     assert!(problems.contains("may not be mounted"), "{problems}");
     assert!(!problems.contains("cannot be restored") && !share.exists(), "{problems}");
     std::fs::rename(&away, &share).unwrap();
-    assert_eq!(stream.next().await.unwrap()["health"], "healthy");
+    expect("healthy").await;
     backup.create().await.unwrap();
 
     std::fs::write(served.dir.path().join("users.toml"), "not TOML").unwrap();
-    assert_eq!(stream.next().await.unwrap()["health"], "degraded");
+    expect("degraded").await;
     served.node.shutdown().await;
 }
 

@@ -274,20 +274,20 @@ impl Store for Directory {
 
     fn list(&self, dir: &str, after: &str) -> BoxStream<'static, Result<String, StoreError>> {
         let objects = self.objects.list(dir, after);
-        let objects = self.check_mounted().map_ok(|()| objects).try_flatten_stream().boxed();
         // Manifests have neither data nor keys, and are listed often.
-        if dir == names::MANIFESTS {
-            return objects;
-        }
-        let dir = dir.to_owned();
-        let after = after.to_owned();
-        let files = self.blocking(move |root| {
+        let temporary = (dir != names::MANIFESTS).then(|| (dir.to_owned(), after.to_owned()));
+        let presence = self.presence.clone();
+        let rest = self.blocking(move |root| {
             let mut found = Vec::new();
-            find(root, &dir, &mut found)?;
-            found.retain(|name| *name > after);
-            Ok(stream::iter(found).map(Ok))
+            if let Some((dir, after)) = temporary {
+                find(root, &dir, &mut found)?;
+                found.retain(|name| *name > after);
+            }
+            // The list is incomplete if the share went away meanwhile.
+            presence.check(root).map(|()| stream::iter(found).map(Ok))
         });
-        objects.chain(files.try_flatten_stream()).boxed()
+        let all = objects.chain(rest.try_flatten_stream());
+        self.check_mounted().map_ok(|()| all).try_flatten_stream().boxed()
     }
 
     fn dirs(&self) -> StoreFuture<'_, BTreeSet<String>> {
