@@ -207,7 +207,7 @@ impl Offload for Threads {
 /// Drives one future on this thread, parking between polls.
 fn block_on(work: BoxFuture<'static, ()>) {
     match tokio::runtime::Builder::new_current_thread().enable_time().build() {
-        Ok(runtime) => runtime.block_on(crate::spin::spinning(work)),
+        Ok(runtime) => runtime.block_on(work),
         Err(error) => tracing::error!(%error, "failed to build the runtime for a worker thread"),
     }
 }

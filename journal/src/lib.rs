@@ -65,7 +65,6 @@ mod scrub;
 pub mod shard_map;
 #[doc(hidden)]
 pub mod spawn;
-mod spin;
 mod stats;
 pub mod tenant;
 pub mod tier;

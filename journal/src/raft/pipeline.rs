@@ -37,13 +37,6 @@ const MAX_IN_FLIGHT: usize = 8;
 /// half of all requests would be empty. This delays the follower's apply by at most this long.
 const EMPTY_APPEND_DELAY: Duration = Duration::from_millis(2);
 
-/// The minimum interval between small requests to a follower that commits do not wait for. It then
-/// gets several entries per message and fsync. If it is needed after all, one commit is this much
-/// later.
-const SPARE_INTERVAL: Duration = Duration::from_millis(2);
-/// The most writes in an entry that counts as small. A larger one is worth its own message.
-const SMALL_ENTRY_WRITES: usize = 2;
-
 /// Delay before retrying a request that did not fit into the link's buffer.
 const LINK_FULL_RETRY_DELAY: Duration = Duration::from_millis(10);
 
@@ -151,10 +144,6 @@ pub(super) struct Pipeline<'s, S> {
     held: Option<(AppendEntriesRequest<Group>, Instant)>,
     /// A request that did not fit into the link's buffer.
     blocked: Option<BlockedRequest>,
-    /// Whether the follower's last acknowledgement came after its entries were committed.
-    is_spare: bool,
-    /// Until when no request is taken from the engine, so that its entries accumulate.
-    paced_until: Option<Instant>,
     /// Fires no later than the next deadline. Reusing it avoids a registration per request.
     timer: Option<Pin<Box<tokio::time::Sleep>>>,
     context: StreamContext<'s>,
@@ -191,8 +180,6 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
             synthetic_ack: None,
             held: None,
             blocked: None,
-            is_spare: false,
-            paced_until: None,
             timer: None,
             context,
             ended: false,
@@ -218,12 +205,10 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
             let held_until = self.held.as_ref().map(|(_, until)| *until);
             let has_capacity = self.in_flight.len() < MAX_IN_FLIGHT
                 && self.blocked.is_none()
-                && self.search.is_none()
-                && self.paced_until.is_none();
+                && self.search.is_none();
             let due = [
                 (held_until.filter(|_| has_capacity), Step::SendHeld),
                 (retry_at, Step::Retry),
-                (self.paced_until, Step::Unpause),
                 (deadline, Step::Timeout),
             ];
             let due = due.into_iter().filter_map(|(at, step)| Some((at?, step)));
@@ -252,10 +237,6 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
                 self.blocked.take().map_or(Ok(()), |it| self.send_since(it.request, it.since))
             }
             Step::Timeout => Err(unreachable("timed out waiting for a response")),
-            Step::Unpause => {
-                self.paced_until = None;
-                Ok(())
-            }
             Step::SendHeld => self.send_held(),
             Step::Request(None) => {
                 self.input = None;
@@ -377,9 +358,6 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
                 let term = term(&request);
                 let arrives = clear.max(now) + slow_link_transfer_time(&request);
                 self.in_flight.push_back(InFlight { seq, term, since: now, arrives, has_entries });
-                if self.is_spare && self.ends_with_small_newest_entry(&request) {
-                    self.paced_until = Some(now + SPARE_INTERVAL);
-                }
             }
             // Failing immediately would discard the responses to the in-flight requests. The engine
             // would then resend them and overload the link again.
@@ -390,14 +368,6 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
             Err(error) => return Err(unreachable(error)),
         }
         Ok(())
-    }
-
-    /// Returns false for a follower that is catching up, which must not be delayed.
-    fn ends_with_small_newest_entry(&self, request: &AppendEntriesRequest<Group>) -> bool {
-        request.entries.last().is_some_and(|entry| {
-            matches!(&entry.payload, EntryPayload::Normal(ops) if ops.count() as usize <= SMALL_ENTRY_WRITES)
-                && Some(from_log_id(&entry.log_id)) == self.context.log.state().last
-        })
     }
 
     /// Returns the response to the oldest request, if it has arrived.
@@ -441,11 +411,6 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<Group>> + Unpin + Send> Pipeline<
         if let Ok(response) = &response {
             self.note(request.term, response);
         }
-        if let (Ok(Ok(Some(last))), true) = (&response, request.has_entries) {
-            let applied = self.context.log.state().applied;
-            self.is_spare = applied.is_some_and(|applied| applied.index >= last.index);
-            self.paced_until = self.paced_until.filter(|_| self.is_spare);
-        }
         // After a conflict or a higher vote, all later requests are invalid.
         self.ended = !matches!(response, Ok(Ok(_)));
         Some(response)
@@ -475,7 +440,6 @@ enum Step {
     Event(Option<StreamEvent>),
     Request(Option<AppendEntriesRequest<Group>>),
     SendHeld,
-    Unpause,
     Retry,
     Timeout,
 }

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
+    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
@@ -14,13 +15,12 @@ use openraft::{
 };
 use parking_lot::Mutex;
 use tokio::{
-    runtime::Handle,
     sync::{Notify, oneshot},
-    time::{Instant, timeout_at},
+    time::{Instant, sleep_until},
 };
 
 use super::{
-    collecting::{Collecting, let_writers_run},
+    collecting::Collecting,
     sleep::Sleep,
     types::{Callback, Group, Reply, from_log_id},
 };
@@ -170,12 +170,11 @@ struct State {
     failed: Option<JournalError>,
     waiting: VecDeque<(Write, Prediction)>,
     waiting_bytes: usize,
-    /// The runtime from which the first waiting write came.
-    writers: Option<Handle>,
     /// In-flight entries by tag, and therefore in proposal order.
     proposed: BTreeMap<u64, Vec<Proposed>>,
     /// The tag of the latest entry. No entry has the tag 0.
     last_tag: u64,
+    collecting: Collecting,
     /// Committed writes that are waiting for all voters to have the entry at this index.
     awaiting_all_voters: Vec<(u64, Callback<Outcome>, Outcome)>,
     /// The sequence numbers that entities will have once all pending writes commit. Tracked only
@@ -261,15 +260,12 @@ impl Proposals {
             return (write.done)(Err(error));
         }
         let prediction = state.predict(&write, log);
-        let was_empty = state.waiting.is_empty();
-        if was_empty {
-            state.writers = Handle::try_current().ok();
-        }
         state.waiting_bytes += write.bytes();
         self.all_waiting.fetch_add(write.bytes(), Relaxed);
         state.waiting.push_back((write, prediction));
+        let is_due = state.is_due();
         drop(state);
-        if was_empty {
+        if is_due {
             self.work.notify_one();
         }
     }
@@ -373,6 +369,7 @@ impl Proposals {
         let awaiting_all_voters = std::mem::take(&mut state.awaiting_all_voters);
         (state.predicted, state.claimed, state.grace_ends) = (None, None, None);
         state.awaiting_index.clear();
+        state.collecting = Collecting::default();
         let rejected = self.check(&state, Kind::Batch).err().unwrap_or(JournalError::Closed);
         let unknown = match &state.failed {
             Some(JournalError::Failed { cause }) => {
@@ -428,40 +425,25 @@ impl Proposals {
         sleep: Arc<Sleep>,
     ) {
         let mut builder = OpsBuilder::new(self.shard);
-        // Whether the previous entry met other writes.
-        let mut is_shared = false;
-        let mut began = Instant::now();
-        let collecting = Arc::new(Collecting::default());
+        let mut timer = pin!(sleep_until(Instant::now()));
         loop {
-            let (is_ready, may_collect) = {
+            let (is_due, until) = {
                 let state = self.state.lock();
-                (state.is_ready(), state.may_collect())
+                (state.is_due(), state.collecting.until(state.waiting.len()))
             };
-            if !is_ready {
-                self.work.notified().await;
-                continue;
-            }
-            let until = collecting.until(began);
-            if may_collect && Instant::now() < until {
-                let _ = timeout_at(until, self.work.notified()).await;
+            if !is_due {
+                until.inspect(|until| timer.as_mut().reset(*until));
+                tokio::select! {
+                    biased;
+                    () = self.work.notified() => {}
+                    () = &mut timer, if until.is_some() => self.state.lock().collecting.expire(),
+                }
                 continue;
             }
             sleep.wake_for_write(&raft).await;
-            if is_shared {
-                let writers = self.state.lock().writers.take();
-                let_writers_run(writers).await;
-            }
             let Some((tag, ops)) = self.next_entry(&mut builder) else { continue };
-            is_shared = ops.count() > 1 || self.all_waiting.load(Relaxed) > 0;
-            let (this, collecting) = (self.clone(), collecting.clone());
-            began = Instant::now();
-            let reply = Reply::new(move |result: ClientWriteResult<Group>| {
-                if result.is_ok() {
-                    this.commits.record(began.elapsed());
-                    collecting.committed(began);
-                }
-                this.complete(tag, result);
-            });
+            let (this, began) = (self.clone(), Instant::now());
+            let reply = Reply::new(move |result| this.complete((tag, began), result));
             if raft.client_write_ff(ops.tagged(tag), Some(reply)).await.is_err() {
                 return;
             }
@@ -476,7 +458,9 @@ impl Proposals {
         }
         state.last_tag += 1;
         let tag = state.last_tag;
-        let mut proposed = Vec::new();
+        state.collecting.proposed();
+        let mut proposed = Vec::with_capacity(state.waiting.len().min(MAX_RECORDS as usize));
+        builder.reserve(state.waiting_bytes.min(MAX_BYTES));
         while let Some((write, _)) = state.waiting.front() {
             let full = builder.records() + write.all_records() > MAX_RECORDS
                 || builder.len() + write.bytes() > MAX_BYTES;
@@ -531,11 +515,18 @@ impl Proposals {
         }
     }
 
-    /// Handles the result of a proposal.
-    fn complete(&self, tag: u64, result: ClientWriteResult<Group>) {
+    /// Handles the result of the proposal that was made at `began`.
+    fn complete(&self, (tag, began): (u64, Instant), result: ClientWriteResult<Group>) {
+        if result.is_ok() {
+            self.commits.record(began.elapsed());
+        }
         let mut state = self.state.lock();
         let Some(proposed) = state.proposed.remove(&tag) else { return };
         state.settle(&proposed);
+        if state.proposed.is_empty() {
+            let writers = proposed.len() + state.waiting.len();
+            state.collecting.committed(began, writers);
+        }
         for (_, hold) in state.awaiting_index.extract_if(.., |(awaited, _)| *awaited == tag) {
             if let Ok(response) = &result {
                 // The hold may have been dropped.
@@ -574,8 +565,11 @@ impl Proposals {
                 results.extend(dones.map(|done| (done, Err(error.clone()))));
             }
         }
+        let has_work = state.is_due() || state.collecting.until(0).is_some();
         drop(state);
-        self.work.notify_one();
+        if has_work {
+            self.work.notify_one();
+        }
         for (done, result) in results {
             done(result);
         }
@@ -623,11 +617,12 @@ impl State {
             && self.proposed.len() < MAX_IN_FLIGHT
     }
 
-    /// Returns whether the queued writes gain from waiting for the entries in flight.
-    fn may_collect(&self) -> bool {
-        !self.proposed.is_empty()
-            && self.waiting_bytes < MAX_BYTES / 4
-            && self.waiting.front().is_some_and(|(write, _)| write.ack != Ack::Leader)
+    /// Returns whether that entry would gain nothing from waiting for more writes.
+    fn is_due(&self) -> bool {
+        self.is_ready()
+            && (self.collecting.until(self.waiting.len()).is_none()
+                || self.waiting_bytes >= MAX_BYTES / 4
+                || self.waiting.front().is_some_and(|(write, _)| write.ack == Ack::Leader))
     }
 
     /// Predicts the write's sequence number, and whether it may be acknowledged before it commits.

@@ -15,11 +15,6 @@ use super::{
 };
 use crate::support::task::spawn;
 
-/// After this many consecutive single-frame batches, the writer stops yielding to other senders.
-const LONE_BATCH_LIMIT: u32 = 8;
-/// How often the writer yields to other senders before one write.
-const MAX_YIELDS: u32 = 4;
-
 /// Starts a lane's reader and writer tasks. They end with the link, and the link ends with them.
 pub(crate) fn start(link: &Arc<Link>, class: Priority, wire: Wire, compress: bool) {
     let (read, wire) = tokio::io::split(wire);
@@ -61,21 +56,12 @@ fn queue(link: &Link, class: Priority) -> &LaneQueue {
 async fn transmit(queue: &LaneQueue, class: Priority, mut out: Encoder) -> io::Result<()> {
     let mut buffer = Vec::with_capacity(BUFFER_BYTES);
     let mut batch: VecDeque<(u8, Bytes)> = VecDeque::new();
-    // The number of consecutive single-frame batches.
-    let mut lone_batches = 0_u32;
     loop {
         std::mem::swap(&mut batch, &mut *queue.frames.lock());
         if batch.is_empty() {
             queue.more.notified().await;
-            // Yield so that other senders can add to the same write. Skip this if there are none,
-            // because the runtime would first poll for other work and I/O events, which takes
-            // microseconds.
-            if lone_batches < LONE_BATCH_LIMIT {
-                gather(queue).await;
-            }
             continue;
         }
-        lone_batches = if batch.len() == 1 { lone_batches.saturating_add(1) } else { 0 };
         for (channel, frame) in batch.drain(..) {
             let head = Head { kind: Kind::Frame(class), channel, length: frame.len() };
             buffer.extend_from_slice(&head.encode());
@@ -93,18 +79,6 @@ async fn transmit(queue: &LaneQueue, class: Priority, mut out: Encoder) -> io::R
         out.write_records(&buffer).await?;
         buffer.clear();
         out.wire.flush().await?;
-    }
-}
-
-/// Yields for as long as other tasks add frames to the queue.
-async fn gather(queue: &LaneQueue) {
-    let length = || queue.frames.lock().len();
-    for _ in 0..MAX_YIELDS {
-        let before = length();
-        tokio::task::yield_now().await;
-        if length() == before {
-            break;
-        }
     }
 }
 
@@ -133,7 +107,6 @@ async fn receive(link: &Link, class: Priority, mut wire: ReadHalf<Wire>) -> io::
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
-    use futures_util::FutureExt;
 
     use super::*;
     use crate::net::link::lane_codec::next_record;
@@ -178,44 +151,5 @@ mod tests {
         let (_, kept) = next_record(&mut buffer, 5).unwrap().unwrap();
         assert!(buffer.try_reclaim(BUFFER_BYTES), "the buffer is still referenced");
         assert_eq!(kept, &b"event"[..]);
-    }
-
-    #[tokio::test]
-    async fn a_steady_sender_delays_a_write_only_briefly() {
-        let queue = LaneQueue::default();
-        let mut gathering = std::pin::pin!(gather(&queue));
-        for _ in 0..MAX_YIELDS {
-            assert!(gathering.as_mut().now_or_never().is_none());
-            queue.frames.lock().push_back((1, Bytes::new()));
-        }
-        assert!(gathering.now_or_never().is_some());
-    }
-
-    /// The writer yields before a write only if it has seen other senders recently.
-    #[tokio::test]
-    async fn lone_sender_does_not_yield() {
-        let (near, mut far) = tokio::io::duplex(1 << 10);
-        let wire: Wire = Box::new(near);
-        let (_read, wire) = tokio::io::split(wire);
-        let write = Encoder { wire, compress: false, traffic: Arc::default() };
-        let queue = LaneQueue::default();
-        let mut writer = std::pin::pin!(transmit(&queue, Priority::Data, write));
-        assert!(writer.as_mut().now_or_never().is_none(), "the writer has nothing to write");
-        // Returns the number of polls that the writer needs to write this many frames.
-        let mut polls = |frames: usize| {
-            for _ in 0..frames {
-                queue.frames.lock().push_back((1, Bytes::from_static(b"event")));
-            }
-            queue.more.notify_one();
-            let mut written = [0; 64];
-            let turn = |_: &usize| {
-                assert!(writer.as_mut().now_or_never().is_none(), "the writer failed");
-                far.read(&mut written).now_or_never().is_none()
-            };
-            (1..9).take_while(turn).count() + 1
-        };
-        let lone_batches: Vec<_> = (0..=LONE_BATCH_LIMIT).map(|_| polls(1)).collect();
-        assert_eq!(lone_batches, [2, 2, 2, 2, 2, 2, 2, 2, 1]);
-        assert_eq!((polls(2), polls(1)), (1, 2), "the writer has seen other senders again");
     }
 }

@@ -9,7 +9,7 @@
 
 use std::mem::take;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::frame::{HEADER_BYTES, Header, Kind};
 use crate::id::{Position, ShardId, Term};
@@ -166,14 +166,14 @@ impl Ops {
 #[derive(Debug)]
 pub(crate) struct OpsBuilder {
     shard: ShardId,
-    bytes: BytesMut,
+    bytes: Vec<u8>,
     count: u32,
     records: u32,
 }
 
 impl OpsBuilder {
     pub(crate) fn new(shard: ShardId) -> Self {
-        Self { shard, bytes: BytesMut::new(), count: 0, records: 0 }
+        Self { shard, bytes: Vec::new(), count: 0, records: 0 }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -186,6 +186,11 @@ impl OpsBuilder {
 
     pub(crate) fn records(&self) -> u32 {
         self.records
+    }
+
+    /// Allocates space for this many bytes of frames, so that a cached entry wastes none.
+    pub(crate) fn reserve(&mut self, bytes: usize) {
+        self.bytes.reserve(bytes);
     }
 
     /// Adds a write, given as a frame with space reserved for the header, as produced by the codec.
@@ -201,7 +206,7 @@ impl OpsBuilder {
 
     /// Returns the collected writes and resets the builder.
     pub(crate) fn take(&mut self) -> Ops {
-        let bytes = self.bytes.split().freeze();
+        let bytes = take(&mut self.bytes).into();
         Ops { bytes, count: take(&mut self.count), records: take(&mut self.records), tag: 0 }
     }
 }
