@@ -230,6 +230,10 @@ impl<E: Handle<C>, C: Command> Envelope for Delivery<E, C> {
         &self.caller.options
     }
 
+    fn has_encoded_reply(&self) -> bool {
+        matches!(self.stage, Stage::Encoded(_))
+    }
+
     fn has_handler(&self) -> bool {
         true
     }

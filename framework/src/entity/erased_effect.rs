@@ -164,6 +164,11 @@ pub(crate) trait Envelope: Send {
         options.origin.is_some() || options.timer || self.is_wake()
     }
 
+    /// Returns whether its reply is encoded, so that sending it runs none of the application's code.
+    fn has_encoded_reply(&self) -> bool {
+        false
+    }
+
     /// Returns whether it runs one of the entity's handlers.
     fn has_handler(&self) -> bool {
         false
@@ -350,6 +355,11 @@ impl PostCommit {
     pub(crate) fn is_empty(&self) -> bool {
         let Self { side_effects, timers, kept: _, deleted: _, retire: _ } = self;
         side_effects.is_empty() && timers.is_empty()
+    }
+
+    /// Returns whether anything at all follows the commit.
+    pub(crate) fn has_work(&self) -> bool {
+        !self.is_empty() || self.kept.is_some() || self.deleted || self.retire
     }
 
     /// Adds a side effect of the command that is being handled.

@@ -139,5 +139,9 @@ duractor_journal::planted_bugs! {
         IgnoredFieldsSnapshotted,
         /// A snapshot that differs from a replay is kept.
         ChangedApplyUnnoticed,
+        /// A write's reply is sent at its commit, although an earlier reply still waits.
+        ReplyOvertakes,
+        /// The reply of an entity that has given up its actor is sent although its batch has failed.
+        ReplyAfterRejection,
     }
 }

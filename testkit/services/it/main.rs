@@ -27,6 +27,7 @@ mod model;
 mod readiness;
 mod readme;
 mod recovery;
+mod replies;
 mod scale;
 mod scrub;
 mod slow_readers;

@@ -82,6 +82,15 @@ impl Pipeline {
         self.entries.is_empty()
     }
 
+    /// Returns the only entry, if it is a write whose commit does nothing but release its reply.
+    pub(crate) fn plain_write(&self) -> Option<&PendingReply> {
+        let only = self.entries.front().filter(|_| self.entries.len() == 1)?;
+        let PendingReply { what, after, passivate, snapshot, span, .. } = only;
+        let is_write = matches!(what, ReplyKind::Write(_)) && self.failed.is_none();
+        let has_more = *passivate || snapshot.is_some() || span.is_some() || after.has_work();
+        (is_write && !has_more).then_some(only)
+    }
+
     /// Returns whether a waiting command passivates the entity.
     pub(crate) fn has_passivation(&self) -> bool {
         self.has_passivation

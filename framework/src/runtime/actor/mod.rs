@@ -159,8 +159,10 @@ impl EntityActor {
                 // process 128 before yielding.
                 yield_now().await;
             }
-            Turn::Idle if !buggify("actor_kept") => mailbox.hibernate(resident),
-            Turn::Idle | Turn::Waiting => {}
+            turn @ (Turn::Idle | Turn::Committing) if !buggify("actor_kept") => {
+                mailbox.hibernate(turn, resident);
+            }
+            Turn::Idle | Turn::Committing | Turn::Waiting => {}
             Turn::Ended => *resident = None,
         }
         if resident.is_none() {
@@ -198,6 +200,10 @@ impl Resident for Incarnation {
 
     fn finish_search(&mut self) -> BoxFuture<'_, ()> {
         Box::pin(self.await_search())
+    }
+
+    fn commit(&mut self, last: Seq) -> bool {
+        self.complete_write(last)
     }
 
     fn can_end_without_actor(&self) -> bool {

@@ -4,9 +4,9 @@
 //! Called from [`running`](super::running). Work that follows a reply is in
 //! [`after`](super::post_commit).
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 
-use duractor_journal::{AppendBatch, Appended};
+use duractor_journal::{AppendBatch, Appended, JournalError, Seq};
 
 use super::{End, Incarnation};
 use crate::{
@@ -14,8 +14,42 @@ use crate::{
         PendingBatch,
         pipeline::{PendingReply, Released},
     },
-    runtime::mailbox::Notice,
+    runtime::mailbox::{Mailbox, Notice},
 };
+
+/// The journal's response to an incarnation's batch.
+struct Outcome {
+    mailbox: Arc<Mailbox>,
+    generation: u32,
+    last: Seq,
+    /// The batch, if its entity is being watched.
+    copy: Option<Box<AppendBatch>>,
+    result: Result<Appended, JournalError>,
+}
+
+impl Outcome {
+    /// Passes the outcome to its entity. This runs on the application's runtime.
+    fn deliver(mut self) {
+        if !self.complete() {
+            let Self { mailbox, generation, last, copy, result } = self;
+            mailbox.kind.shared.feeds.written(&mailbox.id, copy.zip(result.as_ref().ok().copied()));
+            mailbox.notice(generation, Notice::Batch { last, result: result.map(drop) });
+        }
+    }
+
+    /// Sends the reply without an actor, if the entity has nothing else to do.
+    fn complete(&mut self) -> bool {
+        if self.result.is_err() && planted!(ReplyAfterRejection) {
+            return self.mailbox.commit((self.generation, self.last), || ());
+        }
+        let Self { mailbox, generation, last, copy, result: Ok(appended) } = self else {
+            return false;
+        };
+        let written =
+            || mailbox.kind.shared.feeds.written(&mailbox.id, copy.take().zip(Some(*appended)));
+        mailbox.commit((*generation, *last), written)
+    }
+}
 
 impl Incarnation {
     /// Builds the journal batch under this incarnation's epoch.
@@ -49,6 +83,9 @@ impl Incarnation {
         let early = draft.early && !self.ownership_epoch.permanent;
         let last = draft.last;
         let batch = self.batch(draft);
+        let plain = self.core.as_mut().and_then(|core| core.pipeline().plain_write());
+        let is_remote =
+            plain.and_then(|it| it.envelope.as_ref()).is_some_and(|it| it.has_encoded_reply());
         let shared = &self.mailbox.kind.shared;
         let (mailbox, generation) = (self.mailbox.clone(), self.generation);
         let copy = shared.feeds.copy(&batch);
@@ -58,11 +95,11 @@ impl Incarnation {
         };
         let done = move |result: Result<Appended, _>| {
             drop(admitted);
-            mailbox.kind.shared.commits.clone().pass(Box::new(move || {
-                let commit = copy.zip(result.as_ref().ok().copied());
-                mailbox.kind.shared.feeds.written(&mailbox.id, commit);
-                mailbox.notice(generation, Notice::Batch { last, result: result.map(|_| ()) });
-            }));
+            let mut outcome = Outcome { mailbox, generation, last, copy, result };
+            // The application's runtime has nothing to do for a caller on another node.
+            if !(is_remote && outcome.complete()) {
+                outcome.mailbox.kind.shared.commits.clone().pass(Box::new(|| outcome.deliver()));
+            }
         };
         if let Some(error) = refusal {
             return done(Err(error));
@@ -84,6 +121,12 @@ impl Incarnation {
                 Notice::Batch { last, result } => {
                     if let Err(error) = &result {
                         self.mailbox.kind.shared.on_journal_error(error);
+                    }
+                    let overtakes = result.is_ok() && planted!(ReplyOvertakes);
+                    if let Some(envelope) =
+                        overtakes.then(|| core.pipeline().take_early(last)).flatten()
+                    {
+                        self.mailbox.finish(envelope);
                     }
                     core.resolve(last, result);
                 }
@@ -109,6 +152,19 @@ impl Incarnation {
         if passivates {
             self.passivate();
         }
+    }
+
+    /// See [`Resident::commit`](crate::runtime::mailbox::Resident::commit).
+    pub(super) fn complete_write(&mut self, last: Seq) -> bool {
+        self.core.iter_mut().for_each(|core| core.resolve(last, Ok(())));
+        self.release();
+        let (mailbox, shared) = (&self.mailbox, &self.mailbox.kind.shared);
+        let goes_on = self.is_owner() && shared.check_open().is_ok() && !mailbox.is_suspending();
+        let is_idle = goes_on && self.is_idle() && self.watch.is_none();
+        if is_idle {
+            self.leave_shard();
+        }
+        is_idle
     }
 
     /// Sends the replies that are ready.

@@ -9,7 +9,7 @@ use duractor_journal::{RequestId, Timestamp};
 use ractor::ActorProcessingErr;
 use tokio::time::Instant;
 
-use super::{Incarnation, spans};
+use super::{End, Incarnation, spans};
 use crate::{
     entity::{
         erased_effect::{BoxEnvelope, Ticket},
@@ -109,7 +109,12 @@ impl Incarnation {
         deferred.map_or_else(|| self.mailbox.next(admission), Work::Command)
     }
 
-    fn waiting_turn(&self) -> Turn {
+    fn waiting_turn(&mut self) -> Turn {
+        if matches!(self.end, End::No)
+            && self.core.as_mut().is_some_and(|core| core.pipeline().plain_write().is_some())
+        {
+            return Turn::Committing;
+        }
         match self.core {
             None => Turn::Ended,
             // The guard is released only when the incarnation is idle.

@@ -3,12 +3,16 @@
 //! An actor takes several times as much memory as a small entity, and spawning one costs more than
 //! a command. The actor of an idle entity therefore becomes a spare, and the next entity of that
 //! kind that has work takes it. A hibernated entity still counts as active and needs no recovery.
+//!
+//! An entity that only waits for the commit of one write gives up its actor too. The thread that
+//! learns of the commit then sends the reply.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
 };
 
+use duractor_journal::Seq;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use ractor::{ActorProcessingErr, ActorRef};
@@ -30,6 +34,10 @@ pub(crate) trait Resident: Send {
     /// Waits for the journal, after [`Turn::Searching`].
     fn finish_search(&mut self) -> BoxFuture<'_, ()>;
 
+    /// Sends the reply of the write that ends with `last` and has committed, after
+    /// [`Turn::Committing`]. Returns whether the incarnation is then idle.
+    fn commit(&mut self, last: Seq) -> bool;
+
     /// Returns whether the incarnation can end without an actor.
     fn can_end_without_actor(&self) -> bool;
 
@@ -44,6 +52,8 @@ pub(crate) enum Turn {
     Unfinished,
     /// It waits for something, such as a commit or a timer.
     Waiting,
+    /// It waits for the commit of one write, which does nothing but release a reply.
+    Committing,
     /// Nothing is in flight, so it can hibernate.
     Idle,
     /// A command has failed, and nothing is in flight, so it can be rolled back.
@@ -122,12 +132,46 @@ impl Mailbox {
     }
 
     /// Takes the incarnation from its actor, unless more work has arrived.
-    pub(crate) fn hibernate(self: &Arc<Self>, resident: &mut Option<Box<dyn Resident>>) {
+    pub(crate) fn hibernate(
+        self: &Arc<Self>,
+        turn: Turn,
+        resident: &mut Option<Box<dyn Resident>>,
+    ) {
         let mut inner = self.lock();
         if !inner.awake {
-            inner.phase = Phase::Hibernated(Arc::downgrade(self));
+            let phase =
+                if turn == Turn::Committing { Phase::Committing } else { Phase::Hibernated };
+            inner.phase = phase(Arc::downgrade(self));
             inner.hibernated = resident.take();
         }
+    }
+
+    /// Completes a committed write on this thread, if that is all that the incarnation waits for.
+    /// Returns whether it did. `before` runs first in that case.
+    pub(crate) fn commit(
+        self: &Arc<Self>,
+        (generation, last): (u32, Seq),
+        before: impl FnOnce(),
+    ) -> bool {
+        let mut inner = self.lock();
+        let is_waiting = matches!(inner.phase, Phase::Committing(_))
+            && inner.generation == generation
+            && inner.queue.is_empty();
+        let Some(mut resident) = inner.hibernated.take_if(|_| is_waiting) else { return false };
+        inner.phase = Phase::Resuming;
+        drop(inner);
+        before();
+        let is_idle = resident.commit(last);
+        let mut inner = self.lock();
+        (inner.phase, inner.hibernated) = (Phase::Hibernated(Arc::downgrade(self)), Some(resident));
+        if inner.awake || !is_idle {
+            inner.wake();
+        }
+        drop(inner);
+        if self.kind.shared.was_killed() {
+            self.abandon();
+        }
+        true
     }
 
     /// Gives a hibernated incarnation to an actor, which must process the mailbox next.
@@ -175,7 +219,7 @@ fn drop_without_actor(resident: Option<Box<dyn Resident>>) {
 impl Inner {
     /// Requests an actor if the incarnation is hibernated.
     pub(super) fn end_hibernation(&mut self) {
-        let Phase::Hibernated(mailbox) = &self.phase else { return };
+        let (Phase::Hibernated(mailbox) | Phase::Committing(mailbox)) = &self.phase else { return };
         let Some(mailbox) = mailbox.upgrade() else { return };
         self.phase = Phase::Resuming;
         mailbox.assign_actor(self.generation);

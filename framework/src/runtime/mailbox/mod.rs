@@ -158,7 +158,7 @@ pub(crate) struct EntityRegistry {
     pub(crate) rules: Rules,
     pub(crate) shared: Arc<NodeContext>,
     /// Used for lookups. Its own order is random, so it is sorted whenever it is iterated.
-    pub(crate) mailboxes: DashMap<EntityId, Arc<Mailbox>>,
+    pub(crate) mailboxes: DashMap<EntityId, Arc<Mailbox>, foldhash::quality::RandomState>,
     pub(crate) active: AtomicUsize,
     /// The number of entities that the node's memory budget allows.
     pub(crate) capacity: AtomicUsize,
@@ -229,7 +229,9 @@ enum Phase {
     Active(ActorRef<Wake>),
     /// Active, but without an actor.
     Hibernated(Weak<Mailbox>),
-    /// Active, and an actor is about to take it.
+    /// Like `Hibernated`, but one write is in flight. See [`Turn::Committing`].
+    Committing(Weak<Mailbox>),
+    /// Active, and an actor is about to take it, or its write is being completed.
     Resuming,
     Restarting,
     /// No incarnation may start. See [`Suspension`].
@@ -265,7 +267,7 @@ impl EntityRegistry {
         Arc::new(Self {
             rules,
             shared,
-            mailboxes: DashMap::new(),
+            mailboxes: DashMap::default(),
             active: AtomicUsize::new(0),
             capacity: AtomicUsize::new(usize::MAX),
             shadows: ReplicaCache::default(),
@@ -607,7 +609,7 @@ impl Mailbox {
 impl Phase {
     /// Returns whether an incarnation has recovered the entity's state.
     fn has_state(&self) -> bool {
-        matches!(self, Self::Active(_) | Self::Hibernated(_) | Self::Resuming)
+        matches!(self, Self::Active(_) | Self::Hibernated(_) | Self::Committing(_) | Self::Resuming)
     }
 }
 
@@ -655,6 +657,7 @@ impl Inner {
     /// once it is ready.
     fn wake(&mut self) {
         self.end_hibernation();
+        self.awake |= matches!(self.phase, Phase::Resuming);
         if let Phase::Active(actor) = &self.phase
             && !self.awake
         {

@@ -211,11 +211,18 @@ async fn idle_entities_share_actors() {
     assert_eq!((one.kind.spares.len(), one.kind.active()), (1, 101));
 
     journal.hold();
-    let asks: Vec<_> = (0..100).map(|key| entity(key).ask(Add(1)).into_future()).collect();
-    settle().await;
-    assert_eq!((one.kind.spares.len(), journal.held()), (0, 100), "each has its own actor");
+    let mut asks = Vec::new();
+    for (spares, writes) in [(1, 100), (0, 200)] {
+        for key in 0..100 {
+            asks.push(entity(key).ask(Add(1)).into_future());
+            settle().await;
+        }
+        // Only an entity with more than one write in flight keeps its actor.
+        assert_eq!((one.kind.spares.len(), journal.held()), (spares, writes));
+    }
     journal.release();
-    assert!(join_all(asks).await.into_iter().all(|reply| reply.unwrap() == 2));
+    let replies = join_all(asks).await.into_iter().map(Result::unwrap);
+    assert!(replies.eq([[2; 100], [3; 100]].concat()));
     let spares_after_sweep = || {
         one.kind.spares.sweep();
         one.kind.spares.len()

@@ -1,7 +1,7 @@
 //! Sending several commands and replies to a node in one frame.
 //!
 //! The first frame of a burst is sent at once. Those that follow before the runtime's other tasks
-//! have had a turn are collected, and share a frame.
+//! have had a turn are collected, and share a frame. All replies of one commit share a frame.
 
 use std::{collections::BTreeMap, mem, sync::Arc};
 
@@ -10,8 +10,9 @@ use duractor_journal::{
     Member, ShardId,
     transport::{Channel, Priority, SendError},
 };
+use futures_util::FutureExt;
 use parking_lot::Mutex;
-use tokio::{task::yield_now, time::Instant};
+use tokio::{runtime::Handle, task::yield_now, time::Instant};
 
 use super::{Router, wire::Frame};
 use crate::{entity::error::AskError, net::framing::Rejection};
@@ -49,28 +50,39 @@ impl Router {
             return Ok(());
         }
         let collects = is_burst && !batches.contains_key(&to);
+        if collects && matches!(purpose, Purpose::Reply { is_executed: true, .. }) {
+            batches.insert(to, vec![(frame, purpose)]);
+            drop(batches);
+            // This may be the cluster's runtime, which then needs no other thread.
+            let runtime = Handle::try_current().unwrap_or_else(|_| self.runtime.clone());
+            runtime.spawn(self.clone().send_while_collecting(to));
+            return Ok(());
+        }
         if collects {
             batches.insert(to, Vec::new());
         }
         drop(batches);
         let sent = self.transport.send(to, Channel::Entities, Priority::Data, frame);
         if collects {
-            self.runtime.spawn(self.clone().send_while_collecting(to));
+            let router = self.clone();
+            self.runtime.spawn(yield_now().then(move |()| router.send_while_collecting(to)));
         }
         sent
     }
 
     async fn send_while_collecting(self: Arc<Self>, to: Member) {
         loop {
-            yield_now().await;
-            let mut batches = self.batches.0.lock();
-            let frames = batches.get_mut(&to).map(mem::take).unwrap_or_default();
-            if frames.is_empty() {
-                batches.remove(&to);
-                return;
-            }
-            drop(batches);
+            let frames = {
+                let mut batches = self.batches.0.lock();
+                let frames = batches.get_mut(&to).map(mem::take).unwrap_or_default();
+                if frames.is_empty() {
+                    batches.remove(&to);
+                    return;
+                }
+                frames
+            };
             self.send_collected(to, &frames);
+            yield_now().await;
         }
     }
 
