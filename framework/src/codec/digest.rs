@@ -22,7 +22,8 @@ fn canonical(payload: &[u8], write: Write<'_>) -> Result<Vec<u8>, Failed> {
     let has_names = Encoding::of(payload).0 != Encoding::Postcard;
     let mut written = Ok(Vec::new());
     nesting::retry(&mut |stack| {
-        let mut out = Canonical { bytes: Vec::new(), has_names, stack, is_exhausted: false };
+        let bytes = Vec::with_capacity(3 * payload.len());
+        let mut out = Canonical { bytes, has_names, stack, is_exhausted: false };
         written = write(&mut out).map(|()| out.bytes);
         !out.is_exhausted
     });
@@ -31,8 +32,11 @@ fn canonical(payload: &[u8], write: Write<'_>) -> Result<Vec<u8>, Failed> {
 
 /// Returns whether a type contains a [`Json`](crate::Json), or is serde's wrapper for a field with
 /// the attribute `with`.
+#[inline]
 fn may_be_json(name: &str) -> bool {
-    name.contains("::Json<") || name.contains("SerializeWith")
+    // The compiler evaluates the first condition, which rules out most types.
+    name.bytes().any(|it| matches!(it, b'J' | b'W'))
+        && (name.contains("::Json<") || name.contains("SerializeWith"))
 }
 
 /// The canonical form of a value. Like postcard, it is not affected by renamed fields or widened
@@ -185,7 +189,16 @@ impl<'a> Serializer for &'a mut Canonical {
     }
 
     fn serialize_bytes(self, value: &[u8]) -> Result<(), Failed> {
-        self.collect_seq(value)
+        if self.has_names {
+            return self.collect_seq(value);
+        }
+        // The same form, without a check of the stack and the type for each byte.
+        for byte in value {
+            self.bytes.extend([1, *byte]);
+            self.bytes.extend((*byte >= 0x80).then_some(1));
+        }
+        self.bytes.push(0);
+        Ok(())
     }
 
     fn serialize_none(self) -> Result<(), Failed> {

@@ -72,7 +72,10 @@ impl Fields {
     }
 
     pub(crate) fn text(self) -> String {
-        format!("{FIELDS}{:04x}00000000000{:016x}", self.version, self.hash)
+        // Padding with `format!` would cost as much as a simple handler.
+        let number = u128::from(self.version) << 108 | u128::from(self.hash);
+        let digit = |at: u32| char::from(b"0123456789abcdef"[(number >> (4 * at)) as usize & 15]);
+        [FIELDS].into_iter().chain((0..31).rev().map(digit)).collect()
     }
 
     /// Returns the digest that records a veto.

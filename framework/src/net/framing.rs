@@ -89,7 +89,7 @@ pub(crate) fn open(version: u8, frame: &[u8]) -> Result<(u8, &[u8]), String> {
 }
 
 /// Decodes the fields as `T`, rejecting trailing bytes.
-pub(crate) fn unpack<T: DeserializeOwned>(fields: &[u8]) -> Result<T, String> {
+pub(crate) fn unpack<'a, T: Deserialize<'a>>(fields: &'a [u8]) -> Result<T, String> {
     match postcard::take_from_bytes(fields) {
         Ok((fields, [])) => Ok(fields),
         Ok(_) => Err("the frame has trailing bytes".to_owned()),

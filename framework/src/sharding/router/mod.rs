@@ -291,29 +291,33 @@ impl Router {
         deadline: Instant,
     ) -> Result<Bytes, AskError> {
         let Outgoing { entity, command, version, payload, options } = outgoing;
-        let shard = self.map.of(entity);
+        let shard = || self.map.of(entity);
         if place.is_some_and(|place| place.is_tell) && !self.is_listening(to) {
-            return Err(AskError::unavailable(shard, format!("node {to} is starting or stopping")));
+            return Err(AskError::unavailable(
+                shard(),
+                format!("node {to} is starting or stopping"),
+            ));
         }
         let full = |open: usize| AskError::NodeBusy { open: open as u64 };
         let mut request = self.pending.ask(to, MAX_WAITING).map_err(full)?;
         let left = deadline.saturating_duration_since(Instant::now());
+        let marked = pass_on.then(|| mark(command));
         let ask = Ask {
             ack: options.ack,
             place,
             id: request.id,
-            kind: entity.kind().to_owned(),
-            key: entity.key().to_owned(),
-            command: if pass_on { mark(command) } else { (*command).to_owned() },
+            kind: entity.kind(),
+            key: entity.key(),
+            command: marked.as_deref().unwrap_or(command),
             version: *version,
             timeout_ms: left.as_millis() as u64,
-            request_id: options.request_id.as_ref().map(|id| RequestId::stored(id).to_owned()),
+            request_id: options.request_id.as_ref().map(RequestId::stored),
             expected_revision: options.expected_revision.map(|revision| revision.0),
-            payload: (*payload).clone(),
+            payload,
             lease_read: options.lease_read,
             metadata: options.metadata.clone(),
         };
-        let unavailable = |reason: String| AskError::Unavailable { shard, reason };
+        let unavailable = |reason: String| AskError::Unavailable { shard: shard(), reason };
         let frame = match options.origin.as_deref().and_then(Sender::of) {
             Some(sender) => Frame::Deliver { ask, sender },
             None => Frame::Ask(ask),
@@ -343,7 +347,7 @@ impl Router {
             }
             Ok(Err(_)) => {
                 let reason = format!("the link to node {to} was lost before it replied");
-                Err(AskError::OutcomeUnknown { shard, reason })
+                Err(AskError::OutcomeUnknown { shard: shard(), reason })
             }
             Err(_) => Err(AskError::Timeout { entity: (*entity).clone() }),
         }
@@ -402,16 +406,16 @@ impl Router {
         self.transport.send(to, Channel::Entities, class_of(frame), frame.clone())
     }
 
-    fn inbound(self: &Arc<Self>, from: Member, mut ask: Ask, origin: Option<Box<Origin>>) {
-        let pass_on = unmark(&mut ask.command);
+    fn inbound(self: &Arc<Self>, from: Member, ask: Ask<'_>, origin: Option<Box<Origin>>) {
+        let (command, pass_on) = unmark(ask.command);
         let (entity, request_id) = match ask.target() {
             Ok(target) => target,
             Err(error) => return tracing::error!(%from, error, "received a malformed command"),
         };
         let until = deadline(Duration::from_millis(ask.timeout_ms));
         let back = (from, ask.id, until);
-        if is_client(from) && !self.client_commands.allows(entity.kind(), &ask.command) {
-            return self.reply(back, Err(AskError::unknown_command(entity.kind(), &ask.command)));
+        if is_client(from) && !self.client_commands.allows(entity.kind(), command) {
+            return self.reply(back, Err(AskError::unknown_command(entity.kind(), command)));
         }
         let shard = self.map.of(&entity);
         let Some(host) = self.host.get() else {
@@ -436,13 +440,14 @@ impl Router {
             timer: false,
             from_client: is_client(from),
             origin,
-            metadata: std::mem::take(&mut ask.metadata),
+            metadata: ask.metadata,
             ack: ask.ack,
         };
-        let Ask { command, version, payload, .. } = ask;
+        let (command, version) = (command.to_owned(), ask.version);
+        let payload = Bytes::copy_from_slice(ask.payload);
         let relay = pass_on.then(|| {
             let (entity, command, payload) = (entity.clone(), command.clone(), payload.clone());
-            OwnedCommand { entity, command, version, payload, options: options.clone() }
+            Box::new(OwnedCommand { entity, command, version, payload, options: options.clone() })
         });
         self.unanswered.fetch_add(1, Relaxed);
         let reply =
@@ -455,7 +460,7 @@ impl Router {
                     (Err(AskError::NotOwner { leader: Some(leader), .. }), Some(relay))
                         if router.transport.peers().contains(&leader) =>
                     {
-                        router.pass_on(leader, relay, place, back);
+                        router.pass_on(leader, *relay, place, back);
                     }
                     (reply_result, _) => router.reply(back, reply_result.map_err(reported)),
                 }
@@ -499,7 +504,7 @@ impl Router {
         });
     }
 
-    fn frame(self: &Arc<Self>, from: Member, frame: Result<Frame, String>) {
+    fn frame(self: &Arc<Self>, from: Member, frame: Result<Frame<'_>, String>) {
         match frame {
             Ok(Frame::Ask(ask)) => self.inbound(from, ask, None),
             Ok(Frame::Deliver { .. } | Frame::Ready { .. }) if is_client(from) => {

@@ -26,13 +26,9 @@ pub(super) fn mark(command: &str) -> String {
     format!("{RELAY_PREFIX}{command}")
 }
 
-/// Strips the relay prefix, and returns whether it was present.
-pub(super) fn unmark(command: &mut String) -> bool {
-    let marked = command.starts_with(RELAY_PREFIX);
-    if marked {
-        command.drain(..RELAY_PREFIX.len());
-    }
-    marked
+/// Returns a name without the relay prefix, and whether that was present.
+pub(super) fn unmark(command: &str) -> (&str, bool) {
+    command.strip_prefix(RELAY_PREFIX).map_or((command, false), |name| (name, true))
 }
 
 impl Router {
@@ -107,8 +103,8 @@ mod tests {
     impl MockTransport for Rejecting {
         fn send(&self, _: Priority, frame: Bytes) -> Result<(), SendError> {
             let Ok(Frame::Ask(ask)) = Frame::decode(&frame) else { panic!("{frame:?}") };
-            self.received.lock().push(ask.command.clone());
-            let unknown = AskError::UnknownCommand { kind: ask.kind, command: ask.command };
+            self.received.lock().push(ask.command.to_owned());
+            let unknown = AskError::unknown_command(ask.kind, ask.command);
             let reply = Frame::Reply { id: ask.id, reply: Err(Rejection::from(&unknown)) };
             let frame = reply.encode().expect("encodes");
             self.receiver.get().expect("set").event(Event::Frame { from: PEER, session: 1, frame });
@@ -134,9 +130,8 @@ mod tests {
             router.ask(PEER, &outgoing, pass_on, None, until).await.expect_err("unknown");
         }
         // These wire names must never change.
-        let mut received = link.received.lock().clone();
+        let received = link.received.lock().clone();
         assert_eq!(received, ["duractor.pass-on:Pay", "Pay"]);
-        assert!(unmark(&mut received[0]) && !unmark(&mut received[1]));
-        assert_eq!(received, ["Pay", "Pay"]);
+        assert_eq!([unmark(&received[0]), unmark(&received[1])], [("Pay", true), ("Pay", false)]);
     }
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use duractor_journal::{
     Ack, CommitStatus, EntityId, Member, RequestId, Seq, ShardMap, Tenant, Timestamp,
 };
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use crate::{
     codec::CodecError,
@@ -39,11 +39,11 @@ const ORDERED: u8 = 10;
 
 /// A message between nodes about commands.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Frame {
+pub(super) enum Frame<'a> {
     /// A command for an entity.
-    Ask(Ask),
+    Ask(Ask<'a>),
     /// A command that another entity delivers.
-    Deliver { ask: Ask, sender: Sender },
+    Deliver { ask: Ask<'a>, sender: Sender },
     /// Asks the receiver to preload these entities, given by kind and key. The response is empty
     /// and is sent on completion.
     Ready { id: u64, entities: Vec<(String, String)> },
@@ -71,17 +71,18 @@ pub(super) struct Place {
 
 /// A command for an entity on the receiving node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Ask {
+pub(super) struct Ask<'a> {
     pub(super) id: u64,
-    pub(super) kind: String,
-    pub(super) key: String,
-    pub(super) command: String,
+    pub(super) kind: &'a str,
+    pub(super) key: &'a str,
+    pub(super) command: &'a str,
     pub(super) version: u16,
     /// The caller's remaining timeout in milliseconds.
     pub(super) timeout_ms: u64,
-    pub(super) request_id: Option<String>,
+    pub(super) request_id: Option<&'a str>,
     pub(super) expected_revision: Option<u64>,
-    pub(super) payload: Bytes,
+    #[serde(serialize_with = "as_bytes")]
+    pub(super) payload: &'a [u8],
     /// Encoded in the frame's kind.
     #[serde(skip)]
     pub(super) lease_read: bool,
@@ -94,6 +95,11 @@ pub(super) struct Ask {
     /// Encoded in front of the frame.
     #[serde(skip)]
     pub(super) place: Option<Place>,
+}
+
+/// Copies a slice at once. Serde would write each byte as an element.
+fn as_bytes<S: Serializer>(bytes: &&[u8], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_bytes(bytes)
 }
 
 /// The entity that delivers a command, and the data that identifies duplicates.
@@ -249,7 +255,7 @@ impl Rejection {
     }
 }
 
-impl Ask {
+impl Ask<'_> {
     /// Encodes a frame of this kind that contains the command.
     fn pack(&self, kind: u8, fields: &impl Serialize) -> Result<Bytes, String> {
         match self.metadata.is_empty() {
@@ -269,8 +275,8 @@ impl Ask {
     /// Returns the target entity and the request id. The error text is intended for the log.
     pub(super) fn target(&self) -> Result<(EntityId, Option<RequestId>), String> {
         let entity =
-            EntityId::from_stored(&self.kind, &self.key).map_err(|error| error.to_string())?;
-        let id = self.request_id.as_deref().map(RequestId::new).transpose();
+            EntityId::from_stored(self.kind, self.key).map_err(|error| error.to_string())?;
+        let id = self.request_id.map(RequestId::new).transpose();
         Ok((entity, id.map_err(|error| error.to_string())?))
     }
 }
@@ -302,7 +308,7 @@ impl Sender {
     }
 }
 
-impl Frame {
+impl<'a> Frame<'a> {
     pub(super) fn encode(&self) -> Result<Bytes, String> {
         match self {
             Frame::Ask(ask) => {
@@ -320,7 +326,7 @@ impl Frame {
     }
 
     /// Joins encoded frames, each of which must be shorter than 64 KiB.
-    pub(super) fn batch<'a>(frames: impl Iterator<Item = &'a Bytes> + Clone) -> Bytes {
+    pub(super) fn batch<'b>(frames: impl Iterator<Item = &'b Bytes> + Clone) -> Bytes {
         let mut batch =
             Vec::with_capacity(2 + frames.clone().map(|it| 2 + it.len()).sum::<usize>());
         batch.extend([VERSION, BATCH]);
@@ -332,7 +338,7 @@ impl Frame {
     }
 
     /// Decodes a frame, or each frame of a batch up to the first error, whose text is for the log.
-    pub(super) fn decode_each(frame: &[u8], mut each: impl FnMut(Result<Self, String>)) {
+    pub(super) fn decode_each(frame: &'a [u8], mut each: impl FnMut(Result<Self, String>)) {
         let [VERSION, BATCH, frames @ ..] = frame else { return each(Self::decode(frame)) };
         let mut frames = frames;
         while !frames.is_empty() {
@@ -347,7 +353,7 @@ impl Frame {
     }
 
     /// Decodes a frame. The error text is intended for the log.
-    pub(super) fn decode(frame: &[u8]) -> Result<Self, String> {
+    pub(super) fn decode(frame: &'a [u8]) -> Result<Self, String> {
         let [VERSION, ORDERED, fields @ ..] = frame else { return Self::with_ack(frame) };
         let (place, frame) =
             postcard::take_from_bytes(fields).map_err(|error| error.to_string())?;
@@ -357,7 +363,7 @@ impl Frame {
         }
     }
 
-    fn with_ack(frame: &[u8]) -> Result<Self, String> {
+    fn with_ack(frame: &'a [u8]) -> Result<Self, String> {
         let (ack, what, fields) = match open(VERSION, frame)? {
             (ACK_LEADER, [what, fields @ ..]) => (Ack::Leader, *what, fields),
             (ACK_ALL, [what, fields @ ..]) => (Ack::All, *what, fields),
@@ -369,7 +375,7 @@ impl Frame {
         }
     }
 
-    fn with_metadata(what: u8, fields: &[u8]) -> Result<Self, String> {
+    fn with_metadata(what: u8, fields: &'a [u8]) -> Result<Self, String> {
         if what != WITH_METADATA {
             return Self::of_kind(what, fields);
         }
@@ -383,7 +389,7 @@ impl Frame {
         Ok(frame)
     }
 
-    fn of_kind(what: u8, fields: &[u8]) -> Result<Self, String> {
+    fn of_kind(what: u8, fields: &'a [u8]) -> Result<Self, String> {
         match what {
             1 => unpack(fields).map(Frame::Ask),
             2 => unpack(fields).map(|(id, reply)| Frame::Reply { id, reply }),
@@ -405,9 +411,9 @@ pub(crate) fn any_bytes(data: &[u8]) {
 }
 
 #[cfg(feature = "fuzzing")]
-fn any_frame(frame: Frame) {
-    let again = frame.encode().and_then(|bytes| Frame::decode(&bytes));
-    assert_eq!(again.as_ref(), Ok(&frame));
+fn any_frame(frame: Frame<'_>) {
+    let bytes = frame.encode().expect("a decoded frame can be encoded");
+    assert_eq!(Frame::decode(&bytes).as_ref(), Ok(&frame));
     match frame {
         Frame::Ask(ask) => drop(ask.target()),
         Frame::Deliver { ask, sender } => drop((ask.target(), sender.origin())),
@@ -435,17 +441,17 @@ mod tests {
     use super::*;
     use crate::sharding::router::retry::{Next, RetryState};
 
-    fn ask() -> Ask {
+    fn ask() -> Ask<'static> {
         Ask {
             id: 7,
-            kind: "order".into(),
-            key: "17".into(),
-            command: "Pay".into(),
+            kind: "order",
+            key: "17",
+            command: "Pay",
             version: 1,
             timeout_ms: 5000,
-            request_id: Some("r".into()),
+            request_id: Some("r"),
             expected_revision: None,
-            payload: Bytes::from_static(b"\x2a"),
+            payload: b"\x2a",
             lease_read: false,
             metadata: Metadata::new(),
             ack: Ack::Quorum,
@@ -573,9 +579,7 @@ mod tests {
         {
             assert!(Frame::decode(bytes).is_err(), "{bytes:?}");
         }
-        for bad in
-            [Ask { kind: "a/b".into(), ..ask() }, Ask { request_id: Some("".into()), ..ask() }]
-        {
+        for bad in [Ask { kind: "a/b", ..ask() }, Ask { request_id: Some(""), ..ask() }] {
             assert!(bad.target().is_err(), "{bad:?}");
         }
     }
@@ -688,11 +692,11 @@ mod tests {
 
     #[test]
     fn a_batch_has_golden_bytes_and_cannot_nest() {
-        let decoded = |bytes: &[u8]| {
+        fn decoded(bytes: &[u8]) -> Vec<Option<Frame<'_>>> {
             let mut frames = Vec::new();
             Frame::decode_each(bytes, |frame| frames.push(frame.ok()));
             frames
-        };
+        }
         let frames = [7, 8].map(|id| Frame::Reply { id, reply: Ok(Bytes::new()) });
         let batch = Frame::batch(frames.each_ref().map(|it| it.encode().unwrap()).iter());
         assert_eq!(batch, &b"\x01\x09\x05\0\x01\x02\x07\0\0\x05\0\x01\x02\x08\0\0"[..]);

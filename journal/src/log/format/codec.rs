@@ -128,7 +128,9 @@ impl<'a> Reader<'a> {
 /// Encodes a batch as a frame, with space reserved for the header.
 pub(crate) fn encode_batch(batch: &AppendBatch) -> Vec<u8> {
     let payloads: usize = batch.events.iter().map(|e| e.payload.len() + e.name.len() + 16).sum();
-    let mut out = Vec::with_capacity(HEADER_BYTES + 64 + batch.entity.key().len() + payloads);
+    let request = batch.request.as_ref().map_or(0, |it| it.id.stored().len() + it.reply.len());
+    let start = HEADER_BYTES + 32 + batch.entity.kind().len() + batch.entity.key().len();
+    let mut out = Vec::with_capacity(start + request + payloads);
     out.resize(HEADER_BYTES, 0);
     put_entity(&mut out, &batch.entity);
     put_varint(&mut out, batch.expected_seq.next().0);

@@ -126,12 +126,13 @@ impl SegmentIndex {
         });
         known.last_seq = last_seq;
         self.events += u64::from(place.records);
-        if let Some(request) = Outline::read(payload).and_then(|it| it.request_fingerprint()) {
+        let outline = Outline::read(payload);
+        if let Some(request) = outline.as_ref().and_then(Outline::request_fingerprint) {
             self.requests.insert(request, last_seq);
         }
         let index = self.shard(shard, epoch, place.last());
         index.places.push(place);
-        index.events.add(payload);
+        index.events.add(outline);
     }
 
     /// Indexes a deletion frame.

@@ -166,8 +166,10 @@ impl Machine {
         if self.partial.is_empty() && self.checked.is_empty() && buggify("heads_forgotten") {
             self.heads.clear();
         }
-        let mut updates = Vec::new();
+        let writes = placed.entry.ops().map_or(0, |ops| ops.count() as usize);
+        let mut updates = Vec::with_capacity(writes + 1);
         let mut outcomes = std::mem::take(&mut self.partial);
+        outcomes.reserve(writes);
         let decide = |ops| self.ops(placed, ops, files, &mut updates, &mut outcomes);
         let decided = placed.entry.ops().map_or(Ok(()), decide);
         if decided.is_ok() {

@@ -48,9 +48,9 @@ pub(crate) struct LiveIndex {
 }
 
 impl LiveIndex {
-    /// Adds the shard's next batch.
-    pub(crate) fn add(&mut self, payload: &[u8]) {
-        let added = Outline::read(payload).and_then(|outline| {
+    /// Adds the shard's next batch, which has no outline if it is malformed.
+    pub(crate) fn add(&mut self, outline: Option<Outline<'_>>) {
+        let added = outline.and_then(|outline| {
             let time = time_key(outline.timestamp);
             let events = outline.count;
             outline.labels(&mut self.labels)?;
