@@ -1,14 +1,19 @@
 //! Batches: many independent requests with bounded concurrency, in order for each entity.
 
-use std::{collections::BTreeMap, future::IntoFuture};
+use std::{collections::BTreeMap, future::IntoFuture, ops::RangeInclusive, time::Duration};
 
 use duractor_journal::{CommitStatus, EntityId};
-use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
+use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use tokio::time::Instant;
 
 use crate::entity::error::AskError;
 
-/// The default number of requests in flight.
-const CONCURRENCY: usize = 64;
+/// The default bounds for the number of requests in flight.
+const CONCURRENCY: RangeInclusive<usize> = 64..=1024;
+/// A reply within this time raises that number by [`GROWTH`], and a later one lowers it by one. Quick
+/// requests then share frames and commits, and slow ones do not time out in a queue.
+const QUICK: Duration = Duration::from_millis(100);
+const GROWTH: usize = 4;
 
 /// A request that is sent when it is first polled.
 pub(crate) type Request<R, E> = BoxFuture<'static, Result<R, E>>;
@@ -29,7 +34,7 @@ pub(crate) type Request<R, E> = BoxFuture<'static, Result<R, E>>;
 pub struct AskBatch<R, E = AskError> {
     /// The requests with their places in the batch. Each inner list runs in order.
     queues: Vec<Vec<(usize, Request<R, E>)>>,
-    concurrency: usize,
+    concurrency: RangeInclusive<usize>,
     commit_status: fn(&E) -> CommitStatus,
 }
 
@@ -52,9 +57,10 @@ impl<R, E> AskBatch<R, E> {
         Self { queues, concurrency: CONCURRENCY, commit_status }
     }
 
-    /// Sets the maximum number of requests in flight, which is at least 1. Defaults to 64.
+    /// Sets the maximum number of requests in flight, which is at least 1. By default it starts at
+    /// 64, and rises to 1,024 while replies take less than 100 ms.
     pub fn concurrency(self, requests: usize) -> Self {
-        Self { concurrency: requests.max(1), ..self }
+        Self { concurrency: requests.max(1)..=requests.max(1), ..self }
     }
 }
 
@@ -64,12 +70,23 @@ impl<R: Send + 'static, E: From<AskError> + Send + 'static> IntoFuture for AskBa
 
     fn into_future(self) -> Self::IntoFuture {
         let Self { queues, concurrency, commit_status } = self;
-        let queues = queues.into_iter().map(move |queue| in_order(queue, commit_status));
-        let sort = |mut results: Vec<(usize, Result<R, E>)>| {
+        let run = move |queue: Vec<_>| async move {
+            let (began, limit) = (Instant::now(), QUICK.saturating_mul(queue.len() as u32));
+            (in_order(queue, commit_status).await, began.elapsed() < limit)
+        };
+        Box::pin(async move {
+            let (mut queues, mut open) = (queues.into_iter().map(run), FuturesUnordered::new());
+            let (mut limit, mut results) = (*concurrency.start(), Vec::new());
+            loop {
+                open.extend(queues.by_ref().take(limit.saturating_sub(open.len())));
+                let Some((done, was_quick)) = open.next().await else { break };
+                results.extend(done);
+                limit = if was_quick { limit.saturating_add(GROWTH) } else { limit - 1 };
+                limit = limit.clamp(*concurrency.start(), *concurrency.end());
+            }
             results.sort_unstable_by_key(|(place, _)| *place);
             results.into_iter().map(|(_, result)| result).collect()
-        };
-        stream::iter(queues).buffer_unordered(concurrency).concat().map(sort).boxed()
+        })
     }
 }
 
@@ -93,4 +110,34 @@ async fn in_order<R, E: From<AskError>>(
         results.push((place, result));
     }
     results
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    /// Returns the most requests in flight, if each takes this long.
+    async fn most_in_flight(millis: u64, concurrency: Option<usize>) -> Option<usize> {
+        let open = Arc::new(());
+        let request = |open: std::sync::Weak<()>| -> Request<usize, AskError> {
+            Box::pin(async move {
+                let _counted = open.upgrade();
+                let others = open.strong_count() - 1;
+                tokio::time::sleep(Duration::from_millis(millis)).await;
+                Ok(others)
+            })
+        };
+        let requests = (0..3_000).map(|_| (None, request(Arc::downgrade(&open))));
+        let batch = AskBatch::new(requests, AskError::commit_status);
+        concurrency.into_iter().fold(batch, AskBatch::concurrency).await.into_iter().flatten().max()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_quick_requests_raise_the_default_concurrency() {
+        assert_eq!(most_in_flight(5, None).await, Some(1024));
+        assert_eq!(most_in_flight(200, None).await, Some(64));
+        assert_eq!(most_in_flight(5, Some(3)).await, Some(3));
+    }
 }

@@ -193,6 +193,10 @@ pub(crate) struct Commands {
     /// request within 45 seconds, so use `--seconds 45` to include that cost.
     #[arg(long, value_parser = count)]
     pub watchers: Option<usize>,
+    /// Also let one caller on each node send batches of this many commands with `ask_all`. The
+    /// latencies are those of whole batches.
+    #[arg(long, value_parser = count)]
+    pub ask_all: Option<usize>,
     /// Also let commands start at this multiple of the peak rate. `kept` is the rate of those that
     /// succeed, relative to the peak.
     #[arg(long, value_parser = count)]

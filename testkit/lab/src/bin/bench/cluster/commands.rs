@@ -45,6 +45,9 @@ pub(crate) async fn run(run: &Run, args: &Commands) -> Result {
                         bench.compare_watched(load, watchers, rate).await?;
                     }
                 }
+                if let Some(commands) = args.ask_all {
+                    bench.measure(load(Arrivals::Batches(commands)), None).await?;
+                }
                 let half = load(Arrivals::PerSecond(peak / 2.0));
                 for during in args.during.iter().copied() {
                     bench.measure(half, Some(during)).await?;
@@ -134,6 +137,7 @@ pub(super) async fn drive(cluster: &Cluster, load: Load) -> Result {
                 Arrivals::Callers((all + (NODES - node) as usize) / NODES as usize)
             }
             Arrivals::PerSecond(all) => Arrivals::PerSecond(all / f64::from(NODES)),
+            batches @ Arrivals::Batches(_) => batches,
         };
         on::<()>(cluster, node, Order::Drive(Some(Load { arrivals, ..load }))).await?;
     }
@@ -203,6 +207,7 @@ impl Bench<'_> {
             .with("keys", name(load.keys));
         let row = match (load.arrivals, during) {
             (Arrivals::Callers(callers), _) => row.with("callers", callers),
+            (Arrivals::Batches(commands), _) => row.with("ask_all", commands),
             (Arrivals::PerSecond(rate), during) => row
                 .number("offered_per_s", rate)
                 .with("during", during.map(name))

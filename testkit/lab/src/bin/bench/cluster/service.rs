@@ -81,6 +81,8 @@ pub(super) struct Load {
 pub(super) enum Arrivals {
     /// Each of this many callers sends its next command when it has a reply.
     Callers(usize),
+    /// One caller sends this many commands at a time.
+    Batches(usize),
     /// This many commands start per second, regardless of the replies.
     PerSecond(f64),
 }
@@ -252,6 +254,23 @@ impl Service {
         }
     }
 
+    /// Sends a batch, and records its duration for each command.
+    async fn call_all(&self, whole: &WholeNode, load: &Load, commands: usize, rng: &mut Rng) {
+        let began = Instant::now();
+        let asks = (0..commands).filter_map(|_| {
+            let entity = whole.node.entity::<Notes>(&self.choose(whole, load, rng)).ok()?;
+            Some(entity.ask(Note { data: self.payloads.next(rng), times: 1 }))
+        });
+        let results = whole.node.ask_all(asks).await;
+        let took = began.elapsed();
+        for result in results {
+            match result {
+                Ok(_) => self.latency.record(0, took),
+                Err(error) => self.errors.lock().push(error.to_string()),
+            }
+        }
+    }
+
     fn drive(self: &Arc<Self>, whole: &Arc<WholeNode>, load: Option<Load>) {
         let mut tasks = self.load.lock();
         *tasks = JoinSet::new();
@@ -263,9 +282,16 @@ impl Service {
             tasks.spawn(async move {
                 let began = Instant::now();
                 for number in 0..usize::MAX {
-                    let Arrivals::PerSecond(rate) = load.arrivals else {
-                        this.call(&whole, &load, (task, Instant::now()), &mut rng).await;
-                        continue;
+                    let rate = match load.arrivals {
+                        Arrivals::Callers(_) => {
+                            this.call(&whole, &load, (task, Instant::now()), &mut rng).await;
+                            continue;
+                        }
+                        Arrivals::Batches(commands) => {
+                            this.call_all(&whole, &load, commands, &mut rng).await;
+                            continue;
+                        }
+                        Arrivals::PerSecond(rate) => rate,
                     };
                     let due = began + Duration::from_secs_f64(number as f64 / rate);
                     if due > Instant::now() {
