@@ -66,7 +66,7 @@ pub(super) async fn stores(
     snapshots: Option<Arc<dyn SnapshotStore>>,
     dir: &Path,
     env: &Env,
-    config: LogConfig,
+    (config, memory_limit): (LogConfig, Option<u64>),
 ) -> Result<(Arc<dyn Journal>, Arc<dyn SnapshotStore>, Option<Stamp>), NodeError> {
     tracing::debug!(dir = %dir.display(), "opening");
     let keyring = config.keyring.clone();
@@ -89,7 +89,9 @@ pub(super) async fn stores(
     };
     let open_snapshots = async {
         let path = dir.join(SNAPSHOTS);
-        let options = SnapshotOptions::default();
+        let limit = memory_limit.or_else(|| Some(env.offload.memory()?.limit));
+        let cache_bytes = limit.map_or(u64::MAX, |it| it / 32).clamp(4 << 20, 32 << 20) as usize;
+        let options = SnapshotOptions { cache_bytes, ..SnapshotOptions::default() };
         match snapshots {
             Some(snapshots) => Ok(snapshots),
             None => {

@@ -351,8 +351,10 @@ impl NodeBuilder {
         }
         let database = self.cluster.as_ref().and_then(Cluster::shared_storage);
         let snapshots = self.snapshots.or(database.map(|it| it.snapshots.clone()));
+        let configured = self.cluster.as_ref().map(|it| it.config().runtime.memory_bytes);
+        let memory_limit = self.memory_limit.or(configured).filter(|limit| *limit > 0);
         let (journal, snapshots, stamp) =
-            stores(self.journal, snapshots, &self.dir, &self.env, log).await?;
+            stores(self.journal, snapshots, &self.dir, &self.env, (log, memory_limit)).await?;
         self.services.0.extend(stamp.map(|stamp| Box::new(stamp) as Box<dyn Service>));
         let transport = self.replicas.as_ref().map(|(transport, _)| transport.clone());
         let (remote, listening) = match self.replicas {
@@ -389,8 +391,7 @@ impl NodeBuilder {
         if let Some(limits) = self.tenants.as_ref().or(configured) {
             shared.tenant_limiter.configure(limits);
         }
-        let configured = self.cluster.as_ref().map(|it| it.config().runtime.memory_bytes);
-        shared.memory.set_limit(self.memory_limit.or(configured).unwrap_or(0));
+        shared.memory.set_limit(memory_limit.unwrap_or(0));
         let startup = Startup {
             shared,
             cluster: self.cluster,

@@ -462,7 +462,7 @@ impl Opened {
             return Ok(active);
         }
         let key = (env.entropy.next_u64(), self.meta.log_id);
-        let bytes = config.segment_bytes;
+        let bytes = config.small_segment_bytes();
         let keyring = config.keyring.as_ref();
         let made = Live::create(&*env.disk, &config.dir, self.next_segment, key, bytes, keyring);
         let live = made.map_err(|error| match error.kind() {

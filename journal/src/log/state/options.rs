@@ -41,7 +41,8 @@ pub struct LogConfig {
     /// Size limits for an append.
     pub limits: Limits,
     /// The size of a segment, from 16 KiB to 1 GiB. Defaults to 64 MiB. A larger batch gets its own
-    /// segment. While checkpoints are being received, some segments are a quarter of this size.
+    /// segment. While events are small, a segment has at most 16 MiB, which bounds the memory of its
+    /// index. While checkpoints are being received, some segments are a quarter of the size.
     pub segment_bytes: u64,
     /// The maximum total size of the [`fan_in`](Self::fan_in) similar-sized sealed files in a
     /// merge. Defaults to 512 MiB, and must be at most 2 GiB.
@@ -62,7 +63,7 @@ pub struct LogConfig {
     /// 262,144.
     pub cached_heads: usize,
     /// The number of full segments that may wait to be sealed before the groups are asked to
-    /// release their entries. Defaults to 4.
+    /// release their entries. Defaults to 4. Correspondingly more of the smaller segments may wait.
     ///
     /// With two more than this, appends wait for any segments that can be sealed. Each segment
     /// keeps its index in memory, at 100 to 190 bytes per event. Lagging replicas catch up from
@@ -71,7 +72,7 @@ pub struct LogConfig {
     /// take more than a quarter of this many segments' size, except those of the newest full one.
     pub unsealed_segments: usize,
     /// Bytes of recent entries to cache across all groups, for replicas that follow closely.
-    /// Defaults to 32 MiB. Entries that are not yet durable or applied are always kept.
+    /// Defaults to 4 MiB. Entries that are not yet durable or applied are always kept.
     pub recent_bytes: usize,
     /// The rate limit, in bytes per second, across all whole-shard copies that this node sends to
     /// new, lagging or damaged replicas. Defaults to 0, which means unlimited.
@@ -128,7 +129,7 @@ impl LogConfig {
             queue_bytes: 64 << 20,
             cached_heads: 262_144,
             unsealed_segments: 4,
-            recent_bytes: 32 << 20,
+            recent_bytes: 4 << 20,
             copy_bytes_per_s: 0,
             idle_mark_ms: Some(100),
             scrub_interval_ms: 24 * 60 * 60 * 1_000,
@@ -138,6 +139,11 @@ impl LogConfig {
             waits_for_space: true,
             tier: TierConfig::default(),
         }
+    }
+
+    /// Returns the size of a segment while events are small, and before their size is known.
+    pub(crate) fn small_segment_bytes(&self) -> u64 {
+        self.segment_bytes.min(16 << 20)
     }
 
     /// Returns the disk space that segments usually take: those that wait to be sealed, the active

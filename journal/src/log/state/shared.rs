@@ -133,6 +133,8 @@ pub(crate) struct LogContext {
     /// Total size of the entries cached in memory.
     pub recent_bytes: AtomicUsize,
     pub space: DiskSpace,
+    /// Whether the last full segment's events were so large that its index was small.
+    pub has_large_events: AtomicBool,
     /// Held while a checkpoint is being installed.
     pub installing: tokio::sync::Mutex<()>,
     /// Limits the pages that are read from files at once; see [`MAX_PAGE_READS`].
@@ -221,6 +223,7 @@ impl LogContext {
             queued_bytes: AtomicUsize::new(0),
             recent_bytes: AtomicUsize::new(0),
             space: DiskSpace::default(),
+            has_large_events: AtomicBool::new(false),
             installing: tokio::sync::Mutex::default(),
             page_reads: Semaphore::new(MAX_PAGE_READS),
             full: DiskFullBackoff::default(),
@@ -298,10 +301,24 @@ impl LogContext {
         }
     }
 
+    /// Returns the size of new segments. A segment's index stays in memory until it is sealed.
+    pub(crate) fn segment_bytes(&self) -> u64 {
+        match self.has_large_events.load(Ordering::Relaxed) {
+            true => self.config.segment_bytes,
+            false => self.config.small_segment_bytes(),
+        }
+    }
+
+    /// Returns how many full segments of that size may wait for a lagging replica.
+    pub(crate) fn unsealed_segments(&self) -> usize {
+        let bytes = self.config.unsealed_segments as u64 * self.config.segment_bytes;
+        (bytes / self.segment_bytes()) as usize
+    }
+
     /// Returns the bytes of a segment reserved for votes and markers while no next segment is
     /// ready.
     pub(crate) fn reserve(&self) -> u64 {
-        self.config.segment_bytes / 8
+        self.segment_bytes() / 8
     }
 
     /// Checks whether `bytes` of entries may be proposed, or accepted from a leader.

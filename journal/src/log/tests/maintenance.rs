@@ -733,3 +733,23 @@ async fn background_work_gets_a_quarter_of_a_busy_log_and_all_of_an_idle_one() {
     sleep(Duration::from_millis(2_100)).await;
     assert_eq!(shared.rest_after(step), Duration::ZERO);
 }
+
+#[tokio::test]
+async fn only_large_events_get_large_segments() {
+    for (event_bytes, per_entry, mebibytes) in [(250, 500, 16), (50_000, 2, 20)] {
+        let disk = CrashDisk::default();
+        let config = LogConfig { segment_bytes: 20 << 20, ..config() };
+        let (log, requests) = NodeLog::open(config, env(&disk, 1)).await.unwrap();
+        let group = log.group(ShardId(0));
+        let mut fixture = Fixture { disk, log, group, requests }.claimed().await;
+        let segments = |log: &NodeLog| log.shared().files.now().live.clone();
+        let (first, mut seq) = (segments(&fixture.log)[0].clone(), 0..);
+        assert_eq!(first.capacity, 16 << 20);
+        while segments(&fixture.log).last().unwrap().id < first.id + 2 {
+            let events =
+                seq.by_ref().take(per_entry).map(|at| Op::event(0, at, vec![5; event_bytes]));
+            fixture.write(events.collect()).await;
+        }
+        assert_eq!(segments(&fixture.log).last().unwrap().capacity, mebibytes << 20);
+    }
+}

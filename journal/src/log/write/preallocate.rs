@@ -34,6 +34,9 @@ pub(crate) const RETRY: Duration = Duration::from_millis(500);
 /// A log is quiet if it would take this long to fill a segment.
 const QUIET_SEGMENT: Duration = Duration::from_secs(60);
 
+/// Events are large if they take this many times the bytes of their index.
+const LARGE_EVENTS: u64 = 8;
+
 /// While a segment is zero-filled, the disk rests this many times as long as it works.
 const REST: u32 = 3;
 const MAX_REST: Duration = Duration::from_millis(30);
@@ -48,7 +51,7 @@ fn pace(shared: &LogContext, capacity: u64) -> impl FnMut(u64) -> bool {
     let (mut began, mut was_free) = (Instant::now(), free());
     move |filled| {
         if shared.space.is_awaited.load(Ordering::Acquire) {
-            return filled < shared.config.segment_bytes / 16;
+            return filled < shared.segment_bytes() / 16;
         }
         let is_busy = std::mem::replace(&mut was_free, free()) != was_free;
         if is_busy && was_free > capacity - filled / 2 && !shared.is_stopped() {
@@ -74,7 +77,7 @@ impl PreallocatedSegments {
     pub(crate) fn prepare(&mut self, shared: &LogContext) -> Result<(), JournalError> {
         if self.spare.is_none() {
             let key = (shared.env.entropy.next_u64(), shared.log_id);
-            let bytes = shared.config.segment_bytes / if self.short { 4 } else { 1 };
+            let bytes = shared.segment_bytes() / if self.short { 4 } else { 1 };
             let disk = &*shared.env.disk;
             let keyring = shared.config.keyring.as_ref();
             let size = (bytes, &mut pace(shared, bytes) as _);
@@ -134,11 +137,16 @@ impl PreallocatedSegments {
         self.prepare_for(shared, bytes)?;
         let taken = self.spare.take().ok_or(JournalError::Closed);
         // Purges come in series, and each ends a segment. A busy log would outrun a short one.
-        let written = shared.files.now().live.last().map(|it| it.written.load(Ordering::Acquire));
+        let set = shared.files.now();
+        let written = set.live.last().map_or(0, |it| it.end());
         let lasted = std::mem::replace(&mut self.taken_at, Instant::now()).elapsed();
-        let share = written.unwrap_or(0) as f64 / shared.config.segment_bytes as f64;
+        let share = written as f64 / shared.segment_bytes() as f64;
         let is_purge = std::mem::take(&mut shared.purge.lock().ends_segment);
         self.short = is_purge && share < lasted.div_duration_f64(QUIET_SEGMENT);
+        if share > 0.5 {
+            let index = set.live.last().map_or(0, |it| it.with(|index| index.bytes())) as u64;
+            shared.has_large_events.store(index < written / LARGE_EVENTS, Ordering::Relaxed);
+        }
         self.publish_space(shared);
         taken
     }

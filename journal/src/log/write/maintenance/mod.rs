@@ -212,7 +212,7 @@ impl Maintenance {
     fn request_release(&self, allowed: usize) -> Option<ShardId> {
         let set = self.shared.files.now();
         let newest = newest_excess_segment(&set, allowed)?;
-        let limit = LAGGING_REPLICA_FACTOR * self.shared.config.unsealed_segments;
+        let limit = LAGGING_REPLICA_FACTOR * self.shared.unsealed_segments();
         let last = newest_excess_segment(&set, limit);
         let must = |shard| match self.shared.group(shard).replica().sealing_obstacle(last?.id)? {
             Obstacle::Entries(id) => Some(id.index),
@@ -229,7 +229,7 @@ impl Maintenance {
     fn request_trim(&self) -> Option<ShardId> {
         let (set, config) = (self.shared.files.now(), &self.shared.config);
         let mut budget =
-            config.unsealed_segments as u64 * config.segment_bytes / BYTES_PER_INDEX_BYTE;
+            config.unsealed_segments as u64 * self.shared.segment_bytes() / BYTES_PER_INDEX_BYTE;
         let fits = |live: &&Arc<Live>| {
             let left = budget.checked_sub(live.with(|index| index.bytes()) as u64);
             left.inspect(|left| budget = *left).is_some()
@@ -283,7 +283,7 @@ impl Maintenance {
     fn request_release_periodically(&self) {
         let mut last_requested = self.last_requested.lock();
         if last_requested.is_none_or(|at| at.elapsed() >= RETRY_DELAY) {
-            self.request_release(self.shared.config.unsealed_segments);
+            self.request_release(self.shared.unsealed_segments()).or_else(|| self.request_trim());
             // Call this even if nothing is blocking, because that is how resolved obstacles are
             // forgotten.
             self.renew_entries();

@@ -37,12 +37,14 @@ impl Maintenance {
     fn is_behind(&self) -> bool {
         let (config, space) = (&self.shared.config, &self.shared.space);
         let set = self.shared.files.now();
-        let is_half_used = space.active.load(Ordering::Acquire) < config.segment_bytes / 2;
+        let segment_bytes = self.shared.segment_bytes();
+        let is_half_used = space.active.load(Ordering::Acquire) < segment_bytes / 2;
         let full = set.live.len().saturating_sub(1) + usize::from(is_half_used);
         let backlog = MERGE_BACKLOG * config.fan_in;
         let newest = set.sealed.iter().rev().take(backlog);
-        let unmerged = newest.take_while(|it| it.size() <= config.segment_bytes * 3 / 2).count();
-        full > config.unsealed_segments + 1
+        let unmerged = newest.take_while(|it| it.size() <= segment_bytes * 3 / 2).count();
+        full > self.shared.unsealed_segments() + 1
+            || self.shared.sealing_is_due(config.unsealed_segments + usize::from(!is_half_used))
             || unmerged == backlog
             || space.allocation_error().is_some()
     }

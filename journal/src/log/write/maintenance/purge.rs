@@ -13,7 +13,7 @@ impl Maintenance {
     /// Returns how many full segments may stay unsealed, which is fewer during a purge.
     pub(super) fn allowed_unsealed(&self) -> usize {
         let set = self.shared.files.now();
-        let allowed = self.shared.config.unsealed_segments;
+        let allowed = self.shared.unsealed_segments();
         let before = self.shared.purge.lock().seal_before;
         let before = dropped::drops(&set).map(|(_, it)| it.header.first).fold(before, u64::max);
         let due = set.live.iter().rev().skip(1).position(|live| live.id < before);

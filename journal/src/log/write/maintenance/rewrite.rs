@@ -131,10 +131,10 @@ impl Maintenance {
         Ok(true)
     }
 
-    /// Seals segments while too many are unsealed, and asks the groups to release the next ones.
+    /// Seals the released segments except the newest full one, and asks the groups to release the next ones.
     pub(super) fn seal_due(&self) -> Result<(), JournalError> {
         self.request_release_periodically();
-        let allowed = self.shared.config.unsealed_segments;
+        let allowed = self.shared.config.unsealed_segments.min(1);
         while self.shared.sealing_is_due(allowed)
             && self.shared.full.sealing.attempt(|| self.seal())?
         {
@@ -149,7 +149,7 @@ impl Maintenance {
     fn merge(&self, all: bool) -> Result<bool, JournalError> {
         let config = &self.shared.config;
         let local = Policy {
-            segment_bytes: config.segment_bytes,
+            segment_bytes: config.small_segment_bytes(),
             merged_bytes: self.local_merge_limit(),
             fan_in: config.fan_in,
         };

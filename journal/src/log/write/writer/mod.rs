@@ -581,7 +581,7 @@ impl Writer {
         self.shared.files.change(|set| set.live.push(next));
         self.publish_space();
         let full = self.shared.files.now().live.len() - 1;
-        if full > self.shared.config.unsealed_segments + 1 {
+        if full > self.shared.unsealed_segments() + 1 {
             tracing::warn!(
                 segments = full,
                 "more full segments are waiting to be sealed than configured"
