@@ -208,7 +208,7 @@ pub const KEYS: &[Key] = &[
         "log.segment_bytes",
         "67108864",
         Number(16 << 10, 1 << 30),
-        "Size of a log segment in bytes",
+        "Size of a log segment; at most 16 MiB while events are small",
     ),
     key(
         "log.queue_bytes",
