@@ -231,6 +231,7 @@ impl Swarm {
                     | Name::Activities
                     | Name::Requests
                     | Name::Releases
+                    | Name::Export
                     | Name::Encryption
                     | Name::Sites
                     | Name::Brokers
