@@ -81,8 +81,25 @@ pub fn is_reserved(name: &str) -> bool {
     name.starts_with(RESERVED)
 }
 
-/// The names of the events with which a delivery, a reminder and a call begin.
-pub(crate) const WORK_EVENTS: [&str; 3] = ["duractor.deliver", "duractor.remind", "duractor.call"];
+/// What an entity may have outstanding.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Outstanding {
+    /// Deliveries, reminders or calls.
+    Work,
+    Calls,
+    AbandonedDeliveries,
+}
+
+impl Outstanding {
+    /// Returns the names of the events with which it can begin.
+    pub(crate) fn first_events(self) -> &'static [&'static str] {
+        match self {
+            Self::Work => &["duractor.deliver", "duractor.remind", "duractor.call"],
+            Self::Calls => &["duractor.call"],
+            Self::AbandonedDeliveries => &["duractor.undelivered"],
+        }
+    }
+}
 
 /// A system event in an entity's stream.
 #[derive(Debug, Clone, PartialEq, Eq, Event)]

@@ -27,7 +27,7 @@ use crate::{
         event_sourced::EventSourced,
         pending_work::PendingWork,
         system_state::{
-            SystemState,
+            Outstanding, SystemState,
             activities::{PendingCall, Stop},
             is_reserved,
             retry::Retry,
@@ -106,12 +106,14 @@ pub(super) async fn answer(
             // The framework's own entities make no deliveries.
             let wanted = |entity: &EntityId| !is_reserved(entity.kind());
             let visit = |entity| abandoned(shared, entity);
-            let few = with_work(journal, (from.shard, from.entity.as_ref())).await;
+            let after = (from.shard, from.entity.as_ref());
+            let few = with_work(journal, after, Outstanding::AbandonedDeliveries).await;
             Reply::of(&scan::step(journal, (from, limit), few, wanted, visit).await?)
         }
         Query::Calls { from, limit } => {
             let wanted = |entity: &EntityId| !is_reserved(entity.kind());
-            let few = with_work(journal, (from.shard, from.entity.as_ref())).await;
+            let few =
+                with_work(journal, (from.shard, from.entity.as_ref()), Outstanding::Calls).await;
             Reply::of(
                 &scan::step(journal, (from, limit), few, wanted, |it| calls(shared, it)).await?,
             )

@@ -4,7 +4,7 @@ use duractor_journal::{EntityId, Journal, ShardId, follow::Filter};
 
 use crate::entity::{
     error::AskError,
-    system_state::{WORK_EVENTS, is_reserved},
+    system_state::{Outstanding, is_reserved},
 };
 
 /// The number of entities, of any kind, that are scanned at a time.
@@ -47,16 +47,17 @@ pub(crate) async fn all_if_few(
     Some(following(journal.few_entities(shard, filter.clone()).await?, after))
 }
 
-/// Returns the entities after one that may have deliveries, reminders or calls, if they are few.
-/// Such an entity has the event that began the work, unless it has deleted some.
+/// Returns the entities after one that may have something outstanding, if they are few.
+/// Such an entity has the event that began it, unless it has deleted some.
 pub(crate) async fn with_work(
     journal: &dyn Journal,
     (shard, after): (ShardId, Option<&EntityId>),
+    what: Outstanding,
 ) -> Option<Vec<EntityId>> {
     let mut filter = Filter::default();
-    // No entity has this kind, so only the names match.
-    (filter.kinds, filter.always) =
-        (vec![WORK_EVENTS[0].into()], WORK_EVENTS.map(Into::into).into());
+    filter.always = what.first_events().iter().map(|name| (*name).into()).collect();
+    // No entity has such a kind, so only the names match.
+    filter.kinds.clone_from(&filter.always);
     let mut all = journal.few_entities(shard, filter).await?;
     all.retain(|entity| !is_reserved(entity.kind()));
     Some(following(all, after))

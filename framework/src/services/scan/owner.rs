@@ -9,7 +9,10 @@ use tokio::time::{Instant, sleep};
 
 use super::wire::{Image, Item, Request, Scan, Step, Subject, Work, WorkType, decode, encode};
 use crate::{
-    entity::{error::AskError, system_state::SystemState},
+    entity::{
+        error::AskError,
+        system_state::{Outstanding, SystemState},
+    },
     runtime::{
         actor::detached::{self, Recovered},
         failing_work::WorkKey,
@@ -54,7 +57,9 @@ async fn step(
         return Ok(Step { items: Vec::from_iter(found), next: None });
     }
     let mut few = match subject {
-        Subject::Work => with_work(&*shared.journal, (shard, after.as_ref())).await,
+        Subject::Work => {
+            with_work(&*shared.journal, (shard, after.as_ref()), Outstanding::Work).await
+        }
         Subject::State | Subject::Run => None,
     };
     let end = deadline(STEP_TIME);
