@@ -161,7 +161,8 @@ impl Mailbox {
         inner.phase = Phase::Resuming;
         drop(inner);
         before();
-        let is_idle = resident.commit(last);
+        // A reply whose caller has gone is dropped here, which runs the application's code.
+        let is_idle = catch_unwind(AssertUnwindSafe(|| resident.commit(last))).unwrap_or(false);
         let mut inner = self.lock();
         (inner.phase, inner.hibernated) = (Phase::Hibernated(Arc::downgrade(self)), Some(resident));
         if inner.awake || !is_idle {
