@@ -27,6 +27,8 @@ use crate::{
 
 /// How often the purge of the snapshot store charges the budget for background work.
 const CHARGE_INTERVAL: Duration = Duration::from_millis(4);
+/// How long that purge pauses between its steps. Saves wait for it, so it then runs at full speed.
+const PACED_FOR: Duration = Duration::from_secs(60);
 
 /// Returns how far this node has purged a shard whose register ends at `last`.
 async fn purged(service: &Erasures, shard: ShardId, last: Seq) -> Seq {
@@ -141,12 +143,16 @@ pub(super) async fn purge(service: &Erasures) -> Result<(), BoxError> {
     vacant.retain(|shard| !shared.journal.has_replica(*shard));
     let erased = Digests(Arc::new(erased));
     let dropped = vacant.clone();
-    let (journal, charged_at) = (shared.journal.clone(), Mutex::new(Instant::now()));
+    let (node, began) = (shared.clone(), Instant::now());
+    let charged_at = Mutex::new(began);
     let keep = move |entity: &EntityId, seq: Seq| {
-        // Saves wait for the purge, so it does not pause. The other background work does.
         let mut charged_at = charged_at.lock();
         if charged_at.elapsed() >= CHARGE_INTERVAL {
-            journal.rest_after(std::mem::replace(&mut *charged_at, Instant::now()).elapsed());
+            let rest = node.journal.rest_after(charged_at.elapsed());
+            if began.elapsed() < PACED_FOR && !node.is_closing() {
+                node.env.offload.pause(rest);
+            }
+            *charged_at = Instant::now();
         }
         !erased.contains(entity)
             && trimmed.get(entity).is_none_or(|to| seq >= *to)
