@@ -113,15 +113,15 @@ pub enum InvalidId {
 }
 
 /// Computes [`EntityId::hash64`]. Returns `None` if the kind or key exceeds its length limit.
-pub(crate) fn hash_of(kind: &str, key: &str) -> Option<u64> {
+pub(crate) fn hash_of(kind: &[u8], key: &[u8]) -> Option<u64> {
     let mut bytes = [0u8; 1 + MAX_KIND_BYTES + MAX_KEY_BYTES];
     if kind.len() > MAX_KIND_BYTES || key.len() > MAX_KEY_BYTES {
         return None;
     }
     bytes[0] = kind.len() as u8;
-    bytes[1..=kind.len()].copy_from_slice(kind.as_bytes());
+    bytes[1..=kind.len()].copy_from_slice(kind);
     let end = 1 + kind.len() + key.len();
-    bytes[1 + kind.len()..end].copy_from_slice(key.as_bytes());
+    bytes[1 + kind.len()..end].copy_from_slice(key);
     Some(xxh3_64_with_seed(&bytes[..end], HASH_SEED))
 }
 
@@ -236,7 +236,7 @@ impl EntityId {
     /// it never changes.
     #[must_use]
     pub fn hash64(&self) -> u64 {
-        hash_of(self.kind(), self.key()).unwrap_or_default()
+        hash_of(self.kind().as_bytes(), self.key().as_bytes()).unwrap_or_default()
     }
 
     /// Returns the shard that holds this entity in a cluster that was formed with `shards` shards

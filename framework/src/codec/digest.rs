@@ -22,7 +22,7 @@ fn canonical(payload: &[u8], write: Write<'_>) -> Result<Vec<u8>, Failed> {
     let has_names = Encoding::of(payload).0 != Encoding::Postcard;
     let mut written = Ok(Vec::new());
     nesting::retry(&mut |stack| {
-        let bytes = Vec::with_capacity(3 * payload.len());
+        let bytes = Vec::with_capacity(3 * payload.len() + 8);
         let mut out = Canonical { bytes, has_names, stack, is_exhausted: false };
         written = write(&mut out).map(|()| out.bytes);
         !out.is_exhausted
@@ -193,10 +193,13 @@ impl<'a> Serializer for &'a mut Canonical {
             return self.collect_seq(value);
         }
         // The same form, without a check of the stack and the type for each byte.
+        let mut end = self.bytes.len();
+        self.bytes.resize(end + 3 * value.len(), 1);
         for byte in value {
-            self.bytes.extend([1, *byte]);
-            self.bytes.extend((*byte >= 0x80).then_some(1));
+            self.bytes[end + 1] = *byte;
+            end += 2 + usize::from(byte >> 7);
         }
+        self.bytes.truncate(end);
         self.bytes.push(0);
         Ok(())
     }
@@ -400,6 +403,14 @@ mod tests {
     }
 
     /// Idempotency keys derive from these bytes. Never change the expected value.
+    #[test]
+    fn bytes_have_the_form_of_a_list() {
+        let list: Vec<u8> = (0..=255).collect();
+        let bytes = bytes::Bytes::from(list.clone());
+        let of_list = canonical(&[], &|out| out.value(&list)).unwrap();
+        assert_eq!(canonical(&[], &|out| out.value(&bytes)).unwrap(), of_list);
+    }
+
     #[test]
     fn canonical_form_is_stable() {
         let value = (300_u32, -2_i8, "a", Some(()), HashMap::from([(2_u8, true), (1, false)]));

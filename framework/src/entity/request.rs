@@ -74,8 +74,10 @@ impl Fields {
     pub(crate) fn text(self) -> String {
         // Padding with `format!` would cost as much as a simple handler.
         let number = u128::from(self.version) << 108 | u128::from(self.hash);
-        let digit = |at: u32| char::from(b"0123456789abcdef"[(number >> (4 * at)) as usize & 15]);
-        [FIELDS].into_iter().chain((0..31).rev().map(digit)).collect()
+        let digit = |at: usize| b"0123456789abcdef"[(number >> (4 * (31 - at))) as usize & 15];
+        let mut text: [u8; 32] = std::array::from_fn(digit);
+        text[0] = FIELDS as u8;
+        String::from_utf8(text.into()).unwrap_or_default()
     }
 
     /// Returns the digest that records a veto.

@@ -1,7 +1,8 @@
 //! Sending several commands and replies to a node in one frame.
 //!
-//! The first frame of a burst is sent at once. Those that follow before the runtime's other tasks
-//! have had a turn are collected, and share a frame. All replies of one commit share a frame.
+//! A lone frame is sent at once. In a burst, the frames of one task's turn share a frame: the commands
+//! of a batch, or the replies of a commit. So do those that follow before the runtime's other tasks
+//! have had a turn.
 
 use std::{collections::BTreeMap, mem, sync::Arc};
 
@@ -10,7 +11,6 @@ use duractor_journal::{
     Member, ShardId,
     transport::{Channel, Priority, SendError},
 };
-use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tokio::{runtime::Handle, task::yield_now, time::Instant};
 
@@ -43,31 +43,22 @@ impl Router {
         is_burst: bool,
     ) -> Result<(), SendError> {
         let mut batches = self.batches.0.lock();
-        if let Some(batch) = batches.get_mut(&to)
-            && frame.len() <= self.transport.max_frame_bytes()
-        {
+        let fits = frame.len() <= self.transport.max_frame_bytes();
+        if fits && let Some(batch) = batches.get_mut(&to) {
             batch.push((frame, purpose));
             return Ok(());
         }
-        let collects = is_burst && !batches.contains_key(&to);
-        if collects && matches!(purpose, Purpose::Reply { is_executed: true, .. }) {
-            batches.insert(to, vec![(frame, purpose)]);
+        if !(fits && is_burst) {
             drop(batches);
-            // This may be the cluster's runtime, which then needs no other thread.
-            let runtime = Handle::try_current().unwrap_or_else(|_| self.runtime.clone());
-            runtime.spawn(self.clone().send_while_collecting(to));
-            return Ok(());
+            return self.transport.send(to, Channel::Entities, Priority::Data, frame);
         }
-        if collects {
-            batches.insert(to, Vec::new());
-        }
+        batches.insert(to, vec![(frame, purpose)]);
         drop(batches);
-        let sent = self.transport.send(to, Channel::Entities, Priority::Data, frame);
-        if collects {
-            let router = self.clone();
-            self.runtime.spawn(yield_now().then(move |()| router.send_while_collecting(to)));
-        }
-        sent
+        // A reply may come from the cluster's runtime, which then needs no other thread.
+        let is_reply = matches!(purpose, Purpose::Reply { is_executed: true, .. });
+        let current = Handle::try_current().ok().filter(|_| is_reply);
+        current.as_ref().unwrap_or(&self.runtime).spawn(self.clone().send_while_collecting(to));
+        Ok(())
     }
 
     async fn send_while_collecting(self: Arc<Self>, to: Member) {
@@ -152,7 +143,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_burst_shares_frames_in_order_and_learns_of_their_failure() {
         let sizes = [1, 2, 3, 4, MAX_BYTES, 5];
-        let batched = vec![vec![1], vec![2], vec![3, 4], vec![MAX_BYTES], vec![5]];
+        let batched = vec![vec![1], vec![2, 3, 4], vec![MAX_BYTES], vec![5]];
         let link = Wire::new(Narrow(Mutex::default()));
         let (router, until) = (Router::for_test(link.clone()), deadline(Duration::from_secs(1)));
         let errors =
@@ -160,7 +151,7 @@ mod tests {
         assert_eq!(*link.0.lock(), batched);
         let is_unsent = |error: &AskError| error.commit_status() == CommitStatus::None;
         assert!(
-            errors[2..].iter().all(is_unsent) && !errors[..2].iter().any(is_unsent),
+            errors[4..].iter().all(is_unsent) && !errors[..4].iter().any(is_unsent),
             "{errors:?}"
         );
     }

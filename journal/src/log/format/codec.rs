@@ -101,7 +101,7 @@ impl<'a> Reader<'a> {
     }
 
     pub(crate) fn name(&mut self) -> Option<Name<'a>> {
-        Some(Name { kind: self.text()?, key: self.text()? })
+        Some(Name { kind: self.bytes()?, key: self.bytes()? })
     }
 
     pub(crate) fn entity(&mut self) -> Option<EntityId> {
@@ -200,13 +200,13 @@ pub(crate) fn decode_delete(payload: &[u8]) -> Option<(Name<'_>, Seq)> {
 /// An entity id borrowed from a payload, which can be compared and looked up without allocating.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Name<'a> {
-    kind: &'a str,
-    key: &'a str,
+    kind: &'a [u8],
+    key: &'a [u8],
 }
 
 impl<'a> Name<'a> {
     pub(crate) fn of(entity: &'a EntityId) -> Self {
-        Self { kind: entity.kind(), key: entity.key() }
+        Self { kind: entity.kind().as_bytes(), key: entity.key().as_bytes() }
     }
 
     /// Like [`EntityId::hash64`]. Returns `None` if the kind or key is too long.
@@ -215,12 +215,12 @@ impl<'a> Name<'a> {
     }
 
     pub(crate) fn is_of(&self, entity: &EntityId) -> bool {
-        entity.key() == self.key && entity.kind() == self.kind
+        entity.key().as_bytes() == self.key && entity.kind().as_bytes() == self.kind
     }
 
     /// Converts the name to an id, or returns `None` if it is not valid.
     pub(crate) fn to_id(self) -> Option<EntityId> {
-        EntityId::from_stored(self.kind, self.key).ok()
+        EntityId::from_stored(str::from_utf8(self.kind).ok()?, str::from_utf8(self.key).ok()?).ok()
     }
 }
 
