@@ -27,6 +27,8 @@ pub struct JournalStats {
     pub index_bytes: u64,
     /// The size of the recent entries that are cached in memory.
     pub cache_bytes: u64,
+    /// An estimate of the memory that finds stored entities: cached heads, filters and summaries.
+    pub lookup_bytes: u64,
 }
 
 /// A replica's role in its group.

@@ -219,6 +219,11 @@ pub trait SnapshotStore: Send + Sync + 'static {
         0
     }
 
+    /// Returns the memory that the store's cache takes, in bytes.
+    fn cached_bytes(&self) -> u64 {
+        0
+    }
+
     /// Returns how many of the store's files are encrypted under each master key, or under none.
     fn key_usage(&self) -> Vec<KeyUsage> {
         Vec::new()

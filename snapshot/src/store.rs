@@ -20,6 +20,7 @@ use duractor_journal::{
     wait::Boxed,
 };
 use futures_util::future::{self, BoxFuture};
+use redb::ReadableDatabase;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::{
@@ -286,6 +287,11 @@ impl SnapshotStore for RedbSnapshots {
 
     fn damaged(&self) -> u64 {
         self.inner.shared.damaged.load(Ordering::Relaxed)
+    }
+
+    fn cached_bytes(&self) -> u64 {
+        let File::Open(file) = &*self.inner.shared.file() else { return 0 };
+        file.with(|db| Ok(db.cache_stats().used_bytes() as u64)).unwrap_or(0)
     }
 
     fn key_usage(&self) -> Vec<KeyUsage> {

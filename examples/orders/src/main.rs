@@ -3,7 +3,9 @@
 //! `orders serve` runs the service. `orders demo` kills the service under load and checks every
 //! order. To operate a cluster, use the `duractor` command.
 
-use std::{error::Error, io::Write, net::SocketAddr, path::PathBuf, process::ExitCode};
+use std::{
+    error::Error, io::Write, net::SocketAddr, path::PathBuf, process::ExitCode, time::Duration,
+};
 
 use clap::{Parser, error::ErrorKind};
 use duractor::config::Loader;
@@ -71,6 +73,14 @@ async fn main() -> ExitCode {
     }
 }
 
+/// mimalloc returns free memory only while the program allocates, so an idle node would keep it.
+async fn return_free_memory() {
+    loop {
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        mimalloc::collect(true);
+    }
+}
+
 async fn run(cli: Cli) -> Result<ExitCode, Box<dyn Error>> {
     match cli {
         Cli::Serve { data, listen, config: file, bootstrap, admin, outside } => {
@@ -102,6 +112,7 @@ async fn run(cli: Cli) -> Result<ExitCode, Box<dyn Error>> {
                 let lines = format!("listening on http://{service}\n{}", admin.unwrap_or_default());
                 let _ = std::io::stdout().write_all(lines.as_bytes());
             };
+            tokio::spawn(return_free_memory());
             orders::serve_configured(config, mode, listen, &outside, ready).await?;
         }
         Cli::Certs(options) => certs::run(&options)?,

@@ -90,7 +90,7 @@ pub(super) async fn stores(
     let open_snapshots = async {
         let path = dir.join(SNAPSHOTS);
         let limit = memory_limit.or_else(|| Some(env.offload.memory()?.limit));
-        let cache_bytes = limit.map_or(u64::MAX, |it| it / 32).clamp(4 << 20, 32 << 20) as usize;
+        let cache_bytes = limit.map_or(u64::MAX, |it| it / 32).clamp(4 << 20, 16 << 20) as usize;
         let options = SnapshotOptions { cache_bytes, ..SnapshotOptions::default() };
         match snapshots {
             Some(snapshots) => Ok(snapshots),

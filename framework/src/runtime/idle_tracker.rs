@@ -79,6 +79,12 @@ impl<T: Used> IdleTracker<T> {
         self.entries.insert((time, self.next), entity);
     }
 
+    /// Returns a few of the entities that have been idle the longest, and a few of the newest.
+    pub(crate) fn sample(&self) -> Vec<Arc<T>> {
+        let all = self.entries.values();
+        all.clone().take(2 * SAMPLE).chain(all.rev().take(2 * SAMPLE)).cloned().collect()
+    }
+
     /// Removes an entity.
     pub(crate) fn remove(&mut self, entity: &T) {
         self.entries.remove(&entity.usage().key());

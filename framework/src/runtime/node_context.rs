@@ -114,6 +114,9 @@ pub(crate) trait DynRegistry: Send + Sync {
     /// Returns the number of entities in memory.
     fn active(&self) -> usize;
 
+    /// Returns an estimate of their memory, without what their states refer to.
+    fn bytes(&self) -> usize;
+
     /// Accepts an encoded command, such as one from a caller on another node.
     fn inbound(self: Arc<Self>, inbound: InboundCommand);
 

@@ -222,6 +222,12 @@ impl DynRegistry for EntityRegistry {
         EntityRegistry::active(self)
     }
 
+    fn bytes(&self) -> usize {
+        let sample = self.idle().sample();
+        let sizes: Vec<_> = sample.iter().filter_map(|it| it.hibernated_bytes()).collect();
+        sizes.iter().sum::<usize>() / sizes.len().max(1) * self.active()
+    }
+
     fn inbound(self: Arc<Self>, inbound: InboundCommand) {
         let InboundCommand { entity, command, version, payload, options, reply } = inbound;
         if is_reserved(&command) {
@@ -298,6 +304,9 @@ impl DynRegistry for EntityRegistry {
     fn sweep(&self, now: u64) {
         self.shadows.sweep(now);
         self.spares.sweep();
+        if self.mailboxes.capacity() > 8 * self.active().max(4096) {
+            self.mailboxes.shrink_to_fit();
+        }
         // At least 1, so that an entity reinserted at `now` is not found again immediately.
         let timeout = (self.settings().idle_timeout.as_millis() as u64).max(1);
         if let Some(limit) = now.checked_sub(timeout) {

@@ -302,6 +302,15 @@ impl NodeLog {
         (indexes as u64, self.shared.recent_bytes.load(std::sync::atomic::Ordering::Relaxed) as u64)
     }
 
+    /// See [`JournalStats::lookup_bytes`](crate::JournalStats::lookup_bytes).
+    pub(crate) fn lookup_bytes(&self) -> u64 {
+        let set = self.shared.files.now();
+        let heads = self.shared.groups.iter().map(|group| group.machine().heads.bytes());
+        let filters = set.filters.iter().flatten().map(|filter| filter.bytes());
+        let summaries = set.sealed.iter().map(|sealed| sealed.summary_bytes());
+        heads.chain(filters).chain(summaries).sum::<usize>() as u64
+    }
+
     /// Returns the number and size of the files under each master key.
     pub(crate) fn key_usage(&self) -> Vec<KeyUsage> {
         let set = self.shared.files.now();

@@ -90,6 +90,8 @@ async fn standalone_nodes_in_one_process_report_their_own_commands_and_journals(
     assert!(samples["duractor_disk_used_bytes"] >= samples["duractor_log_bytes"]);
     let memory = |name| samples[&format!("duractor_memory_bytes{{component=\"{name}\"}}")];
     assert!(memory("log_index") >= 7.0 * 180.0 && memory("log_cache") > 0.0);
+    assert!(memory("log_lookups") >= 7.0 * 100.0 && memory("snapshot_cache") > 0.0);
+    assert!((7.0 * 1_000.0..7.0 * 5_000.0).contains(&memory("entities")), "{}", memory("entities"));
     assert!(samples["duractor_disk_size_bytes"] > samples["duractor_disk_available_bytes"]);
     assert_eq!(samples["shop_checkout_seconds_bucket{le=\"0.25\"}"], 1.0);
     // A shutdown publishes to the recorder that both nodes share.

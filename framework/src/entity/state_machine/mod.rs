@@ -343,6 +343,14 @@ impl StateMachine {
         self.saving || self.snapshot_deferred
     }
 
+    /// Returns an estimate of the memory of an idle entity, without what its state refers to.
+    pub(crate) fn bytes(&self) -> usize {
+        size_of::<Self>()
+            + size_of::<PendingReply>()
+            + size_of_val(&*self.state)
+            + self.window.bytes()
+    }
+
     /// Records the outcome of a batch.
     pub(crate) fn resolve(&mut self, last: Seq, result: Result<(), JournalError>) {
         self.pipeline.resolve(last, result);

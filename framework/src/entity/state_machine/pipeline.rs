@@ -12,7 +12,7 @@ use crate::entity::{
 };
 
 /// The queue capacity that an idle entity retains.
-const IDLE_CAPACITY: usize = 4;
+const IDLE_CAPACITY: usize = 1;
 
 /// A handled command whose reply has not been sent yet.
 pub(crate) struct PendingReply {
@@ -127,6 +127,8 @@ impl Pipeline {
         self.confirmation_needed |=
             self.confirmed != u64::MAX && matches!(held.what, ReplyKind::Read);
         self.has_passivation |= held.passivate;
+        // Most entities never have a second entry, and the first push would allocate four.
+        self.entries.reserve_exact(usize::from(self.entries.is_empty()));
         self.entries.push_back(held);
     }
 

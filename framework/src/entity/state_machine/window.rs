@@ -238,6 +238,17 @@ impl DedupWindow {
         inner.recent.push_back(entry);
     }
 
+    /// Returns an estimate of the window's memory.
+    pub(crate) fn bytes(&self) -> usize {
+        /// The headers and the rounding of an id's and a reply's allocations.
+        const OVERHEAD: usize = 72;
+        let Some(inner) = &self.inner else { return 0 };
+        let slots = inner.kept.capacity() + inner.recent.capacity() + inner.searched.capacity();
+        let requests = inner.kept.iter().chain(&inner.recent).map(|entry| &entry.request);
+        let texts = requests.map(|it| it.id.stored().len() + it.reply.len() + OVERHEAD);
+        size_of::<Inner>() + slots * size_of::<Entry>() + texts.sum::<usize>()
+    }
+
     /// Returns whether any request has been spilled, even if it has expired since.
     pub(crate) fn has_spilled(&self) -> bool {
         self.inner.as_ref().is_some_and(|inner| !inner.spans.is_empty())

@@ -206,6 +206,10 @@ impl Resident for Incarnation {
         self.complete_write(last)
     }
 
+    fn bytes(&self) -> usize {
+        size_of::<Self>() + self.core.as_ref().map_or(0, |core| core.bytes())
+    }
+
     fn can_end_without_actor(&self) -> bool {
         self.has_never_had_work()
             && self.deletion_due().is_none()

@@ -38,6 +38,9 @@ pub(crate) trait Resident: Send {
     /// [`Turn::Committing`]. Returns whether the incarnation is then idle.
     fn commit(&mut self, last: Seq) -> bool;
 
+    /// Returns an estimate of the incarnation's memory.
+    fn bytes(&self) -> usize;
+
     /// Returns whether the incarnation can end without an actor.
     fn can_end_without_actor(&self) -> bool;
 
@@ -181,6 +184,13 @@ impl Mailbox {
         let resident = inner.hibernated.take()?;
         inner.activate(actor);
         Some(resident)
+    }
+
+    /// Returns an estimate of a hibernated entity's memory.
+    pub(crate) fn hibernated_bytes(&self) -> Option<usize> {
+        /// The entity's id, and its entries in the registry and the idle tracker.
+        const ENTRIES: usize = 192;
+        Some(self.lock().hibernated.as_ref()?.bytes() + size_of::<Self>() + ENTRIES)
     }
 
     /// Returns whether the entity is hibernated under an epoch that has not ended.

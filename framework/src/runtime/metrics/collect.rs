@@ -185,8 +185,16 @@ fn journal(out: &mut Collected, shared: &NodeContext, cluster: Option<&ClusterSt
     out.gauge(names::DISK_FULL, shortage.is_some_and(|shortage| shortage.is_disk_full()));
     let Some(stats) = shared.journal.stats() else { return };
     out.gauge(names::LOG_BYTES, stats.log_bytes);
-    let streams = ("streams", shared.memory.streams.used() as u64);
-    let known = [("log_index", stats.index_bytes), ("log_cache", stats.cache_bytes), streams];
+    let entities =
+        shared.all_kinds().unwrap_or_default().iter().map(|it| it.bytes()).sum::<usize>();
+    let known = [
+        ("log_index", stats.index_bytes),
+        ("log_cache", stats.cache_bytes),
+        ("log_lookups", stats.lookup_bytes),
+        ("snapshot_cache", shared.snapshots.cached_bytes()),
+        ("entities", entities as u64),
+        ("streams", shared.memory.streams.used() as u64),
+    ];
     let all = shared.env.offload.own_memory();
     let other = all.map(|all| ("other", all.saturating_sub(known.iter().map(|it| it.1).sum())));
     for (component, bytes) in known.into_iter().chain(other) {

@@ -39,7 +39,7 @@ const BUFFER_BYTES: usize = 1 << 20;
 /// Maximum size of a run, which is read in one piece.
 const RUN_BYTES: u32 = 64 << 10;
 /// Maximum number of batches and entities indexed in memory, at up to 24 bytes each.
-const MAX_ROWS_IN_MEMORY: usize = 1 << 20;
+const MAX_ROWS_IN_MEMORY: usize = 1 << 18;
 
 /// A shard's metadata in the file, in addition to its batches.
 #[derive(Debug, Clone, Default)]

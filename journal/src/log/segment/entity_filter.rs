@@ -78,6 +78,10 @@ pub(crate) struct EntityFilter {
 }
 
 impl EntityFilter {
+    pub(crate) fn bytes(&self) -> usize {
+        size_of_val(&*self.blocks)
+    }
+
     /// Creates an empty filter with capacity for twice as many entities.
     pub(crate) fn new(entities: u64) -> Self {
         let blocks = (entities.saturating_mul(2) / PER_BLOCK + 1).min(MAX_BLOCKS);

@@ -58,6 +58,13 @@ impl HeadCache {
         self.young.insert(entity.hash64(), (entity, head));
     }
 
+    /// Returns an estimate of the cache's memory.
+    pub(crate) fn bytes(&self) -> usize {
+        const SLOT: usize = size_of::<(u64, EntityId, CachedHead)>() * 8 / 7 + 1;
+        const ID: usize = 48;
+        [&self.young, &self.old].iter().map(|it| it.capacity() * SLOT + it.len() * ID).sum()
+    }
+
     /// Empties the cache.
     pub(crate) fn clear(&mut self) {
         self.young.clear();

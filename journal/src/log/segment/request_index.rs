@@ -28,7 +28,7 @@ use crate::{
 
 const VERSION: u8 = 1;
 /// The number of requests at which a table ends. Each takes 16 bytes of memory until then.
-const TABLE_ROWS: usize = 1 << 20;
+const TABLE_ROWS: usize = 1 << 18;
 /// The size of a page of a filter, including its header.
 pub(crate) const FILTER_PAGE_BYTES: usize = FILTER_BYTES + 8;
 

@@ -114,6 +114,11 @@ pub(crate) struct Sealed {
 pub(crate) type Deleting = std::collections::BTreeMap<(String, bool), Option<Vec<EntityId>>>;
 
 impl Sealed {
+    /// Returns the memory of the file's summary.
+    pub(crate) fn summary_bytes(&self) -> usize {
+        self.summary.read().as_ref().map_or(0, |it| it.filter.len() * Summary::PAGE_BYTES as usize)
+    }
+
     /// Opens a stored file, which may be packed.
     pub(crate) fn load(
         path: PathBuf,

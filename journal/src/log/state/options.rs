@@ -48,7 +48,7 @@ pub struct LogConfig {
     /// merge. Defaults to 512 MiB, and must be at most 2 GiB.
     ///
     /// With the defaults, files stop growing at about 256 MiB, because four of those exceed the
-    /// limit. Merging uses about 72 bytes of memory per batch and 16 per entity, up to about 60 MB.
+    /// limit. Merging uses about 72 bytes of memory per batch and 16 per entity, up to about 25 MB.
     pub merged_bytes: u64,
     /// The number of adjacent, similar-sized files that are merged at once. Defaults to 4. A lower
     /// value speeds up reads of cold entities but increases write amplification.

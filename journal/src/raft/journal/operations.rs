@@ -424,6 +424,7 @@ impl Journal for LogJournal {
             log_bytes: self.log.usage().bytes,
             index_bytes,
             cache_bytes,
+            lookup_bytes: self.log.lookup_bytes(),
             replicas: replicas.collect(),
         })
     }

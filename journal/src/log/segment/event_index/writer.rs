@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// Size of the summaries at which they are spilled.
-const MAX_BYTES_IN_MEMORY: usize = 24 << 20;
+const MAX_BYTES_IN_MEMORY: usize = 8 << 20;
 /// Size at which a frame of spilled summaries ends. A merge keeps one frame per run in memory.
 const SPILL_FRAME_BYTES: usize = 4000;
 /// A block ends at this number of batches or of labels.
