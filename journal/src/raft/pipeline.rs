@@ -35,7 +35,8 @@ const MAX_IN_FLIGHT: usize = 8;
 ///
 /// An empty request carries only the commit index, as every other request does too, and under load
 /// half of all requests would be empty. This delays the follower's apply by at most this long.
-const EMPTY_APPEND_DELAY: Duration = Duration::from_millis(2);
+/// It outlasts the time for which an entry [waits for writers](super::collecting) after a commit.
+const EMPTY_APPEND_DELAY: Duration = Duration::from_millis(4);
 
 /// Delay before retrying a request that did not fit into the link's buffer.
 const LINK_FULL_RETRY_DELAY: Duration = Duration::from_millis(10);

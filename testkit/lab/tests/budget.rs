@@ -74,10 +74,10 @@ mod slow {
 
     /// Whether the callers are on the owner, their number, and the limits of the counts.
     const BUDGETS: [(bool, usize, [f64; 3]); 4] = [
-        (true, 1, [220.0, 4.5, 1.0]),
-        (true, 64, [30.0, 0.1, 0.025]),
-        (false, 1, [370.0, 11.0, 1.0]),
-        (false, 64, [56.0, 0.3, 0.04]),
+        (true, 1, [180.0, 4.5, 1.0]),
+        (true, 64, [14.0, 0.1, 0.025]),
+        (false, 1, [235.0, 11.0, 1.0]),
+        (false, 64, [36.0, 0.3, 0.04]),
     ];
 
     #[test]
@@ -85,6 +85,8 @@ mod slow {
     fn a_command_stays_within_its_budget() {
         let network = NetConfig { delay_us: (500, 500), jitter_us: 0, ..NetConfig::default() };
         let sim = Sim::new(|node, _: &World| node.register(Counter)).shards(1).network(network);
+        // No segment fills, so sealing is not counted against whichever case happens to run.
+        let sim = sim.config("log.segment_bytes", 8 << 20);
         let script = async |world: World| {
             duractor_journal::buggify::end();
             // The leadership settles, and the entities are loaded.
