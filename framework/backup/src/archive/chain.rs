@@ -1,6 +1,6 @@
 //! Continuous archiving: uploading the changes up to each cut, and committing them in a manifest.
 
-use std::{collections::BTreeSet, convert::Infallible, sync::Arc};
+use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
 
 use duractor_journal::Timestamp;
 use futures_util::future::join;
@@ -181,7 +181,7 @@ impl<'a> Chain<'a> {
         if let Some((dir, intact)) = &unlist {
             next.unlist(dir, *intact);
         }
-        let horizon = Timestamp(session.context.now().0.saturating_sub(settings.keep_ms));
+        let horizon = next.horizon(session.context.now(), Duration::from_millis(settings.keep_ms));
         next.retain(settings.keep_count, horizon);
         // Rewriting them with each full backup lets a rotated encryption key be retired.
         self.store_erasures(&mut next, completed.is_some()).await?;

@@ -310,6 +310,23 @@ impl Manifest {
         }
     }
 
+    /// Returns the oldest time that must stay restorable.
+    ///
+    /// A long gap between ranges does not count towards `keep`, because a clock may have stepped
+    /// over it. The range before it is kept for at least a while, so that a step back is recognized.
+    pub(crate) fn horizon(&self, now: Timestamp, keep: Duration) -> Timestamp {
+        let (mut skipped, mut gap_end) = (Duration::ZERO, now);
+        for range in self.ranges.iter().rev() {
+            let gap = gap_end.since(range.last.time);
+            if gap > CLOCK_STEP && now.since(gap_end).saturating_sub(skipped) < keep.max(CLOCK_STEP)
+            {
+                skipped += gap;
+            }
+            gap_end = range.first.time;
+        }
+        Timestamp(now.0.saturating_sub((keep + skipped).as_millis() as u64))
+    }
+
     /// Drops the full backups that are neither among the newest `count` nor needed to restore to
     /// `horizon` or later, together with the points that only they could restore.
     pub(crate) fn retain(&mut self, count: usize, horizon: Timestamp) {
@@ -382,6 +399,27 @@ mod tests {
         for (now, end) in [(5, None), (20, None), (26, Some(25)), (50_000, None), (110_000, None)] {
             assert_eq!(all.before_step(Timestamp(now)), end.map(mark), "{now}");
         }
+    }
+
+    #[test]
+    fn a_clock_step_does_not_age_the_backups() {
+        const STEP: u64 = 1_000_000;
+        let mut all = catalog();
+        assert_eq!(all.horizon(Timestamp(50), Duration::from_millis(30)), Timestamp(20));
+        all.ranges[1].first.time = Timestamp(25 + STEP);
+        for (after_step, keep, horizon) in [
+            (10, 20, 15),
+            (10, 0, 35),
+            (60_000, 0, 60_025 + STEP),
+            (70_000, 70_010, 15),
+            (70_010, 70_010, 25 + STEP),
+        ] {
+            let now = Timestamp(25 + STEP + after_step);
+            all.ranges[1].last.time = now;
+            assert_eq!(all.horizon(now, Duration::from_millis(keep)), Timestamp(horizon));
+        }
+        // No point has been listed since the step.
+        assert_eq!(catalog().horizon(Timestamp(STEP), Duration::from_millis(20)), Timestamp(30));
     }
 
     #[test]
