@@ -49,7 +49,6 @@ impl Erasure {
         sometimes!(found.is_some() && keys.is_some(), "encrypted_secrets_found_before_erasure");
         if is_tenant {
             let tenant = entities::tenant_of(DIARIES);
-            swarm.state().erasing_tenant = Some(tenant.clone());
             let erase = async |node: &Node| node.tenant(tenant.clone()).erase_all().await;
             swarm.retry("a tenant's erasure", erase).await?;
             let create = async |node: &Node| {

@@ -3,7 +3,7 @@
 mod client;
 mod world;
 
-use duractor::{config::Config, tenant::Tenant};
+use duractor::config::Config;
 use futures_util::future::{LocalBoxFuture, ready};
 
 pub(crate) use self::{
@@ -139,8 +139,6 @@ pub(crate) struct State {
     past: Vec<History>,
     /// The diaries that the operator has tried to erase. No other may be erased anywhere.
     pub(crate) erasing: BTreeSet<usize>,
-    /// The tenant that the operator has tried to erase.
-    pub(crate) erasing_tenant: Option<Tenant>,
     /// The diaries whose erasure was reported as complete. They must be erased everywhere.
     pub(crate) erased: BTreeSet<usize>,
     /// The writes that were not safe when a history ended. A client's retry makes each a new one.
@@ -339,15 +337,7 @@ impl Swarm {
                 checked => Ok(checked.map(|(_, contents)| contents)),
             }
         };
-        let settled = world.eventually("the deliveries", &attempt).await;
-        let tenant = self.state().erasing_tenant.clone();
-        let Some(tenant) = tenant.filter(|_| settled.is_err()) else { return settled? };
-        // A backup may have half of a tenant's erasure, such as a workflow without its child. The
-        // operator repeats the erasure.
-        let erase = async |node: &Node| node.tenant(tenant.clone()).erase_all().await;
-        world.retry("the rest of a tenant's erasure", erase).await?;
-        self.run.recorder.count("tenant_erasures_repeated");
-        world.eventually("the deliveries", &attempt).await?
+        world.eventually("the deliveries", attempt).await?
     }
 
     /// Checks that the primary has every acknowledged write, and remembers its states.
