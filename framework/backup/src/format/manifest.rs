@@ -313,7 +313,8 @@ impl Manifest {
     /// Returns the oldest time that must stay restorable.
     ///
     /// A long gap between ranges does not count towards `keep`, because a clock may have stepped
-    /// over it. The range before it is kept for at least a while, so that a step back is recognized.
+    /// over it. Even if `keep` is shorter, the range before the gap stays for [`CLOCK_STEP`], because
+    /// [`before_step`](Self::before_step) needs it to recognize a step back.
     pub(crate) fn horizon(&self, now: Timestamp, keep: Duration) -> Timestamp {
         let (mut skipped, mut gap_end) = (Duration::ZERO, now);
         for range in self.ranges.iter().rev() {
