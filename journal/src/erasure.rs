@@ -31,6 +31,8 @@ pub const INHERITED: &str = "inherited";
 /// the [`tenant_digest`]. The journal only passes it on in a split; the shard's owner enforces it.
 pub const TENANT_ERASED: &str = "tenant-erased";
 
+/// The shard of a tenant's tombstone in a list of erasures.
+const EVERY_SHARD: ShardId = ShardId(u16::MAX);
 /// The most erasures that are recorded in one batch.
 const EVENTS_PER_BATCH: usize = 256;
 
@@ -66,10 +68,25 @@ impl Erasure {
         Some(Self { shard: shards.into().of(&record.entity), digest })
     }
 
+    /// Like [`recorded_by`](Self::recorded_by), but also returns a tenant's tombstone. A list of
+    /// these is everything that a restore must repeat.
+    #[must_use]
+    pub fn listed_for(record: &EventRecord, shards: impl Into<ShardMap>) -> Option<Self> {
+        let tenant = erased_tenant(record).map(|digest| Self { shard: EVERY_SHARD, digest });
+        tenant.or_else(|| Self::recorded_by(record, shards))
+    }
+
+    /// Returns whether this is a tenant's tombstone, which belongs in every shard.
+    #[must_use]
+    pub fn is_tenant(&self) -> bool {
+        self.shard == EVERY_SHARD
+    }
+
     /// Returns the register's event that commits this erasure. The journal ignores `details`.
     #[must_use]
     pub fn event(&self, details: &[u8]) -> NewEvent {
-        NewEvent::new(ERASED, 1, [&self.digest, details].concat())
+        let name = if self.is_tenant() { TENANT_ERASED } else { ERASED };
+        NewEvent::new(name, 1, [&self.digest, details].concat())
     }
 
     /// Returns the entity's [hash](EntityId::hash64).
@@ -158,7 +175,8 @@ pub async fn record_all(
     if shard.0 >= map.count() {
         return Err(JournalError::UnknownShard { shard, shards: map.count() });
     }
-    let erasures = erasures.into_iter().filter(|it| map.of_hash(it.hash64()) == shard);
+    let erasures =
+        erasures.into_iter().filter(|it| it.is_tenant() || map.of_hash(it.hash64()) == shard);
     let events = erasures.map(|erasure| (erasure.digest, erasure.event(&[]))).collect();
     append_missing(journal, &register_of(shard, &map), events, (epoch, timestamp)).await
 }
@@ -200,9 +218,8 @@ async fn append_missing(
     let mut expected_seq = Seq::ZERO;
     while let Some(chunk) = chunks.next().await {
         for record in chunk? {
-            let erased = Erasure::recorded_by(&record, 1).map(|erasure| erasure.digest);
-            if let Some(digest) = erased.or_else(|| erased_tenant(&record)) {
-                events.remove(&digest);
+            if let Some(erasure) = Erasure::listed_for(&record, 1) {
+                events.remove(&erasure.digest);
             }
             expected_seq = record.seq;
         }

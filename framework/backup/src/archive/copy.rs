@@ -67,7 +67,7 @@ impl Call<Copied> for CopyStep {
         // Erasures name the initial shard, which no split changes.
         let shards = context.node.journal().shard_map().initial();
         let mut erased: BTreeSet<_> =
-            data.events.iter().filter_map(|it| Erasure::recorded_by(it, shards)).collect();
+            data.events.iter().filter_map(|it| Erasure::listed_for(it, shards)).collect();
         let mut hides_events = false;
         for task in &tasks {
             let later = reader::erased_after(&*context.node.journal(), task).await?;

@@ -53,7 +53,8 @@ impl Location {
     pub async fn repeat_erasures(&self) -> Result<usize, BackupError> {
         let newest = self.latest().await?.manifest.ok_or_else(|| self.empty())?;
         let erasures = Vec::from_iter(self.read_erasures(&newest.erasures).await?.erased);
-        self.erase_everywhere(&erasures).await.map(|()| erasures.len())
+        self.erase_everywhere(&erasures).await?;
+        Ok(erasures.iter().filter(|it| !it.is_tenant()).count())
     }
 
     async fn erase_everywhere(&self, erasures: &[Erasure]) -> Result<()> {
@@ -121,7 +122,10 @@ async fn apply(
         return Err(loss);
     }
     let map = ShardMap::new(last.map_of(last.positions()).initial());
-    let here = |erasure: &Erasure| Erasure { shard: map.of_hash(erasure.hash64()), ..*erasure };
+    let here = |erasure: &Erasure| match erasure.is_tenant() {
+        true => *erasure,
+        false => Erasure { shard: map.of_hash(erasure.hash64()), ..*erasure },
+    };
     let erasures: BTreeSet<_> = erasures.iter().map(here).collect();
 
     let mut next = following(location, &last);

@@ -127,7 +127,7 @@ pub(crate) async fn erased_after(journal: &dyn Journal, task: &Task) -> Result<V
         let range = ReplayRange { to, ..ReplayRange::from(before.next()) };
         let records = journal.replay(&register, range).try_concat().await?;
         let later = &records[records.partition_point(|it| it.position <= task.through)..];
-        erased.extend(later.iter().filter_map(|it| Erasure::recorded_by(it, map.initial())));
+        erased.extend(later.iter().filter_map(|it| Erasure::listed_for(it, map.initial())));
         to = if later.len() < records.len() { Seq::ZERO } else { before };
     }
     Ok(erased)

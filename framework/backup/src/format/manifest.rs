@@ -12,6 +12,8 @@ use crate::error::show;
 const MAX_RANGES: usize = 512;
 /// The difference between two times beyond which a clock has stepped, rather than drifted.
 pub(crate) const CLOCK_STEP: Duration = Duration::from_secs(60);
+/// The most time that a location's points can span and still all be blamed on a clock.
+const YOUNG: Duration = Duration::from_hours(1);
 
 /// A consistent cut: one position per shard, and the time at which they were current.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -258,10 +260,16 @@ impl Manifest {
     ///
     /// A clock that has stepped forward and back stamped those, because its first step has left the
     /// gap in which `now` lies. A clock that is merely behind is almost never in a gap.
+    ///
+    /// If the first step came before the first point, there is no gap. The clock is then believed only
+    /// while the location is young, so that a wrong one costs few points.
     pub(crate) fn before_step(&self, now: Timestamp) -> Option<Mark> {
         let past = self.ranges.partition_point(|range| range.last.time <= now);
         let next = self.ranges.get(past).map_or(self.time(), |range| range.first.time);
-        self.ranges[..past].last().map(|range| range.last).filter(|_| next.since(now) > CLOCK_STEP)
+        let start = Mark { manifest: 0, time: Timestamp(0) };
+        let start = self.ranges.last().filter(|it| it.last.time.since(next) < YOUNG).map(|_| start);
+        let end = self.ranges[..past].last().map(|range| range.last).or(start);
+        end.filter(|_| next.since(now) > CLOCK_STEP)
     }
 
     /// Unlists the points after `end`, whose times are wrong, and begins a range with this manifest's
@@ -399,6 +407,16 @@ mod tests {
         all.ranges[1].last.time = Timestamp(200_000);
         for (now, end) in [(5, None), (20, None), (26, Some(25)), (50_000, None), (110_000, None)] {
             assert_eq!(all.before_step(Timestamp(now)), end.map(mark), "{now}");
+        }
+    }
+
+    #[test]
+    fn a_time_before_all_points_is_believed_only_by_a_young_location() {
+        for (span, end) in [(3_599_000, Some(0)), (3_600_000, None)] {
+            let (first, last) = (mark(100_000), mark(100_000 + span));
+            let ranges = vec![Range { chain: 1, lineage: 0, first, last }];
+            let all = Manifest { ranges, ..Manifest::default() };
+            assert_eq!(all.before_step(Timestamp(5)), end.map(mark), "{span}");
         }
     }
 

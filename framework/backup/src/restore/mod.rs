@@ -14,7 +14,7 @@ use duractor::{
     BoxError,
     cluster::Lineage,
     config::Config,
-    erasure::{Erasure, record_all},
+    erasure::record_all,
     restore::{RestorePlan, RestoreTarget, Restorer},
 };
 use duractor_journal::{EntityId, Env, ShardId, Timestamp};
@@ -268,8 +268,7 @@ impl Restore {
         let journal = target.journal();
         let now = self.location.env.clock.now();
         let shards = plan.map.shards().map(|shard| {
-            let is_here = |it: &&Erasure| plan.map.of_hash(it.hash64()) == shard;
-            let erased: Vec<_> = plan.erasures.erased.iter().filter(is_here).copied().collect();
+            let erased = plan.erasures.erased.iter().copied();
             record_all(&*journal, shard, erased, target.epoch(shard), now)
         });
         try_join_all(shards.collect::<Vec<_>>()).await?;

@@ -7,6 +7,7 @@ use duractor::{
     erasure::ErasureStage,
     site::internal::SiteStream,
     storage::ShardId,
+    tenant::Tenant,
 };
 use duractor_journal::{AppendBatch, NewEvent};
 
@@ -139,6 +140,29 @@ async fn only_the_owner_can_access_a_directory_of_backups() {
 }
 
 /// `object_store` hides the files of unfinished uploads, so no sweep removed their keys.
+#[tokio::test]
+async fn restore_before_a_tenants_erasure_keeps_it_closed() {
+    let site = Site::new();
+    let node = site.node("source").await;
+    let backup = site.back_up(&node);
+    let write = async |node: &Node, key: &str| {
+        let acme = node.tenant(Tenant::new("acme").unwrap());
+        acme.entity::<Notes<KEPT>>(key).unwrap().ask(Note(MARKER.into())).await
+    };
+    write(&node, "old").await.unwrap();
+    let before = backup.create().await.unwrap();
+    node.tenant(Tenant::new("acme").unwrap()).erase_all().await.unwrap();
+    backup.flush().await.unwrap();
+    node.shutdown().await;
+
+    assert_eq!(site.location().repeat_erasures().await.unwrap(), 1);
+    let node = site.restored(Target::Backup(before.name), "restored").await;
+    for key in ["old", "a", "b", "c", "d"] {
+        assert!(matches!(write(&node, key).await, Err(AskError::Erased { .. })), "{key}");
+    }
+    node.shutdown().await;
+}
+
 #[tokio::test]
 async fn erasure_removes_the_temporary_files_of_a_killed_process() {
     let site = Site::new();

@@ -1,6 +1,6 @@
 //! Restoring the newest point, a time and a named backup.
 
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
 
 use duractor::{RequestId, storage::Clock};
 
@@ -116,34 +116,29 @@ async fn time_without_a_restore_point_is_not_listed() {
 /// The points kept that clock's time, so none could be restored by its own until two days later.
 #[tokio::test(start_paused = true)]
 async fn points_have_true_times_after_a_clock_was_ahead() {
-    struct Stepped(Arc<dyn Clock>, AtomicU64);
-    impl Clock for Stepped {
-        fn now(&self) -> Timestamp {
-            Timestamp(self.0.now().0 + self.1.load(SeqCst))
-        }
-    }
-
     let pause = || tokio::time::sleep(Duration::from_secs(2));
-    for (is_idle, restarts) in [(false, false), (true, false), (false, true)] {
+    let cases = [[false; 3], [true, false, false], [false, true, false], [false, true, true]];
+    for [is_idle, restarts, is_new] in cases {
         let mut site = Site::paused();
-        let clock = Arc::new(Stepped(site.env.clock.clone(), AtomicU64::new(0)));
-        site.env.clock = clock.clone();
+        let clock = site.stepped_clock();
+        clock.ahead_ms.store(u64::from(is_new) * 2 * 86_400_000, SeqCst);
         let mut node = site.node("source").await;
         let mut backup = site.back_up(&node);
         let mut texts = note::<KEPT>(&node, "a", "before").await;
         let mut points = vec![(backup.flush().await.unwrap(), texts.clone())];
-        clock.1.store(2 * 86_400_000, SeqCst);
+        points.retain(|_| !is_new);
+        clock.ahead_ms.store(2 * 86_400_000, SeqCst);
         if !is_idle {
             note::<KEPT>(&node, "a", "during").await;
         }
         pause().await;
         if restarts {
             node.shutdown().await;
-            clock.1.store(0, SeqCst);
+            clock.ahead_ms.store(0, SeqCst);
             node = site.node("source").await;
             backup = site.back_up(&node);
         }
-        clock.1.store(0, SeqCst);
+        clock.ahead_ms.store(0, SeqCst);
         for text in ["after", "later"] {
             texts = note::<KEPT>(&node, "a", text).await;
             pause().await;
@@ -155,7 +150,8 @@ async fn points_have_true_times_after_a_clock_was_ahead() {
 
         assert!(site.location().verify().run().await.unwrap().problems.is_empty());
         let fulls = site.location().catalog().await.unwrap().fulls;
-        assert!(fulls.len() >= 2 && fulls.iter().all(|it| it.time <= clock.now()), "{fulls:?}");
+        assert!(fulls.len() >= 2 - usize::from(is_new), "{fulls:?}");
+        assert!(fulls.iter().all(|it| it.time <= clock.now()), "{fulls:?}");
         for (n, (time, mut expected)) in points.into_iter().enumerate() {
             let node = site.restored(Target::Time(time), &n.to_string()).await;
             expected.push("new".to_owned());

@@ -3,7 +3,10 @@
 use std::{
     fs,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering::SeqCst},
+    },
 };
 
 use bytes::Bytes;
@@ -18,6 +21,7 @@ use duractor_backup::{
     Backup, BackupError, Location, Restored, Target,
     store::{MemoryStore, Store, StoreError, StoreFuture},
 };
+use duractor_journal::{Timestamp, env::Clock};
 use futures_util::stream::BoxStream;
 use tempfile::TempDir;
 
@@ -84,6 +88,17 @@ pub(crate) async fn note<const KIND: usize>(node: &Node, key: &str, text: &str) 
 pub(crate) async fn assert_erased<const KIND: usize>(node: &Node, key: &str) {
     let read = ask::<KIND>(node, key, "").await;
     assert!(matches!(read, Err(AskError::Erased { .. })), "{key}: {read:?}");
+}
+
+pub(crate) struct Stepped {
+    base: Arc<dyn Clock>,
+    pub(crate) ahead_ms: AtomicU64,
+}
+
+impl Clock for Stepped {
+    fn now(&self) -> Timestamp {
+        Timestamp(self.base.now().0 + self.ahead_ms.load(SeqCst))
+    }
 }
 
 /// The connection to a store.
@@ -189,6 +204,13 @@ impl Site {
     /// Creates a site for a test that pauses Tokio's clock.
     pub(crate) fn paused() -> Self {
         Self { env: crate::paused::paused_env(), ..Self::new() }
+    }
+
+    /// Gives the site a clock that the test can step.
+    pub(crate) fn stepped_clock(&mut self) -> Arc<Stepped> {
+        let clock = Arc::new(Stepped { base: self.env.clock.clone(), ahead_ms: AtomicU64::new(0) });
+        self.env.clock = clock.clone();
+        clock
     }
 
     pub(crate) fn remote(&self) -> Arc<dyn Store> {

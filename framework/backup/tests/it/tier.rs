@@ -1,5 +1,7 @@
 //! Tiered history on a standalone node.
 
+use std::sync::atomic::Ordering::SeqCst;
+
 use duractor::{config::Config, encryption::Keyring};
 use duractor_backup::{BackupSetup, Location, TierLocation, Unowned};
 use duractor_journal::{
@@ -386,7 +388,8 @@ async fn idle_node_makes_few_requests() {
 
 #[tokio::test(start_paused = true)]
 async fn replaced_objects_are_kept_for_a_snapshot_of_the_volume() {
-    let site = Site::new();
+    let mut site = Site::new();
+    let clock = site.stepped_clock();
     let node = start(&site, "data", &config("file:///tier")).await;
     fill(&node, 30).await;
     node.shutdown().await;
@@ -397,7 +400,9 @@ async fn replaced_objects_are_kept_for_a_snapshot_of_the_volume() {
         larger.tier.keep_ms = keep_ms;
         let node = start(&site, "data", &larger).await;
         wait_for(&node, |it| it.bytes == 0).await;
+        clock.ahead_ms.store(2 * keep_ms, SeqCst);
         tokio::time::sleep(10 * GRACE).await;
+        clock.ahead_ms.store(0, SeqCst);
         assert_eq!((files(&site), status(&node).problems), (expected, Vec::new()));
         node.shutdown().await;
     }

@@ -3,14 +3,14 @@
 //! ```text
 //! erased    = digest [flags kind]     the journal's record; a restore writes only the digest
 //! tenant-erased = digest              a tenant's tombstone, see `runtime::erased_tenants`
-//! trimmed, prepared, completed        see `Step`
+//! trimmed, prepared, completed, swept  see `Step`
 //! ```
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use duractor_journal::{
-    EntityId, EventRecord, NewEvent, Position, Seq, ShardId, ShardMap, Timestamp, erasure::Erasure,
-    erasure::INHERITED,
+    EntityId, EventRecord, NewEvent, Position, Seq, ShardId, ShardMap, Timestamp,
+    erasure::{Erasure, INHERITED, erased_tenant},
 };
 
 use crate::{Event, codec::CodecError};
@@ -50,6 +50,9 @@ pub(super) enum Step {
     /// The erasures up to the event `through` are complete.
     #[event(name = "completed")]
     Completed { through: Seq },
+    /// Every shard has a tenant's tombstone, and this one has none of its entities left.
+    #[event(name = "swept")]
+    Swept { tenant: [u8; 32] },
 }
 
 impl Step {
@@ -94,6 +97,8 @@ pub(super) struct Register {
     pub(super) trimmed: BTreeMap<EntityId, (Seq, Seq)>,
     /// The last event that gave the nodes something to purge.
     pub(super) to_purge: Seq,
+    /// The tenants that have a tombstone, and may still have entities.
+    pub(super) unswept: BTreeSet<[u8; 32]>,
 }
 
 impl Register {
@@ -101,6 +106,7 @@ impl Register {
     pub(super) fn apply(&mut self, record: &EventRecord, shards: &ShardMap) {
         let EventRecord { seq, position, timestamp: at, ref event, .. } = *record;
         self.seq = seq;
+        self.unswept.extend(erased_tenant(record));
         if let Some(erasure) = Erasure::recorded_by(record, shards) {
             self.erased.entry(erasure.digest).or_insert((seq, at));
             let (flags, kind) = details(event);
@@ -129,6 +135,7 @@ impl Register {
                     self.rounds.retain(|round| round.through > through);
                     self.completed.insert(through, at);
                 }
+                Step::Swept { tenant } => drop(self.unswept.remove(&tenant)),
             }
         }
     }
@@ -153,7 +160,7 @@ mod tests {
     fn events_match_golden_bytes() {
         let entity = EntityId::new("k", "1").unwrap();
         let (needs, missed) = (vec![(ShardId(2), Seq(3))], vec![(Seq(4), "p".to_owned())]);
-        let cases: [(_, _, &[u8]); 3] = [
+        let cases: [(_, _, &[u8]); 4] = [
             (Step::Trimmed { entity: entity.clone(), to: Seq(9) }, "trimmed", b"\x01k\x011\x09"),
             (
                 Step::Prepared { through: Seq(5), needs, missed },
@@ -161,6 +168,7 @@ mod tests {
                 b"\x01\x04\x01p\x01\x02\x03\x05",
             ),
             (Step::Completed { through: Seq(5) }, "completed", b"\x05"),
+            (Step::Swept { tenant: [7; 32] }, "swept", &[7; 32]),
         ];
         for (step, name, bytes) in cases {
             assert_eq!(step.to_event().unwrap(), NewEvent::new(name, 1, bytes));

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use duractor_journal::{
-    AppendBatch, EntityId, Head, Seq, ShardId, Tenant,
+    AppendBatch, EntityId, Head, Seq, ShardId,
     erasure::{Erasure, tenant_digest},
 };
 use tokio::{
@@ -67,7 +67,14 @@ async fn answer(
             let manner = if force { Manner::Forced } else { Manner::Patient };
             erase(service, shard, &entity, manner).await
         }
-        Request::EraseTenant { tenant, after } => sweep(service, shard, &tenant, after).await,
+        Request::EraseTenant { tenant, after } => {
+            service.state().tenant_requested = Some(Instant::now());
+            sweep(service, shard, tenant_digest(tenant.as_str()), after).await
+        }
+        Request::CloseTenant { digest } => {
+            service.shared.admission.check_active(shard)?;
+            service.add_tombstone(shard, digest).await.map(|()| Response::Closed)
+        }
         Request::EraseBackups { erasures } => {
             Ok(Response::Backups(elsewhere::erase_backups(&service.shared, erasures).await))
         }
@@ -92,10 +99,10 @@ async fn answer(
 
 /// Erases a tenant's entities among the next ones of a shard. Their pending deliveries are
 /// discarded, because the receivers are erased too.
-async fn sweep(
+pub(super) async fn sweep(
     service: &Erasures,
     shard: ShardId,
-    tenant: &Tenant,
+    tenant: [u8; 32],
     after: Option<EntityId>,
 ) -> Result<Response, AskError> {
     let shared = &service.shared;
@@ -112,7 +119,7 @@ async fn sweep(
     let mut swept = Swept { next, ..Swept::default() };
     let mut last_erased = None;
     for entity in listed {
-        if !tenant.owns(&entity) || is_reserved(entity.kind()) {
+        if !is_in(tenant, &entity) || is_reserved(entity.kind()) {
             continue;
         }
         match erase(service, shard, &entity, Manner::WithTenant).await {
@@ -136,18 +143,22 @@ async fn sweep(
     Ok(Response::Swept(Swept { at: shared.env.clock.now(), ..swept }))
 }
 
+fn is_in(tenant: [u8; 32], entity: &EntityId) -> bool {
+    entity.tenant().is_some_and(|name| tenant_digest(name) == tenant)
+}
+
 /// Commits a tenant's tombstone, and waits until no write that creates one of its entities is under
 /// way in the shard. A scan then finds all that will ever exist.
-async fn close(service: &Erasures, shard: ShardId, tenant: &Tenant) -> Result<(), AskError> {
+async fn close(service: &Erasures, shard: ShardId, tenant: [u8; 32]) -> Result<(), AskError> {
     let shared = &service.shared;
     shared.admission.check_active(shard)?;
-    service.add_tombstone(shard, tenant_digest(tenant.as_str())).await?;
+    service.add_tombstone(shard, tenant).await?;
     await_import(shared, shard).await;
     let kinds = shared.all_kinds().ok_or(AskError::ShuttingDown)?;
     let kinds = kinds.iter().filter(|it| !is_reserved(it.name()));
     let kinds: Vec<_> = kinds.filter_map(|it| shared.registry(it.name())).collect();
     // An entity that was loaded before the tombstone could still write its first event.
-    let is_concerned = |it: &Mailbox| tenant.owns(&it.id) && it.shard() == shard;
+    let is_concerned = |it: &Mailbox| it.shard() == shard && is_in(tenant, &it.id);
     let mut loaded: Vec<_> = kinds.iter().flat_map(|kind| kind.all(is_concerned)).collect();
     let until = deadline(PATIENCE);
     loop {

@@ -13,7 +13,10 @@ use duractor_journal::{
 };
 use futures_util::StreamExt;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::{sync::Notify, time::timeout};
+use tokio::{
+    sync::Notify,
+    time::{Instant, timeout},
+};
 
 use super::{
     model::{ErasureStage, ErasureStatus, PendingNode},
@@ -51,6 +54,8 @@ pub(super) struct State {
     pub(super) asked: BTreeSet<ShardId>,
     /// The shards of which this node has had no replica since before its last purge.
     pub(super) vacated: BTreeSet<ShardId>,
+    /// When this node last committed a tombstone, or was asked for a step of a tenant's erasure.
+    pub(super) tenant_requested: Option<Instant>,
     /// Why the last purge failed.
     pub(super) purge_error: Option<String>,
     /// The last purge, if only objects in tiered history remain of it.
@@ -175,6 +180,7 @@ impl Erasures {
     ) -> Result<(), AskError> {
         let shared = &self.shared;
         if !shared.has_tombstone(shard, digest).await.map_err(AskError::journal)? {
+            self.state().tenant_requested = Some(Instant::now());
             self.append(shard, vec![NewEvent::new(TENANT_ERASED, 1, digest.to_vec())]).await?;
             shared.shard(shard).ok_or(AskError::ShuttingDown)?.erased_tenants.add(digest).await;
         }

@@ -12,7 +12,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{owner, purge, service::Erasures, state::ErasureState, wire::Progress};
+use super::{owner, purge, service::Erasures, state::ErasureState, tenant, wire::Progress};
 use crate::{
     config::ErasureSection,
     support::task::{AbortOnDrop, spawn},
@@ -38,7 +38,19 @@ pub(crate) fn start(service: Arc<Erasures>) -> AbortOnDrop {
 }
 
 async fn run(service: Arc<Erasures>) {
-    let [to_prepare, to_purge, to_complete] = [(); 3].map(|()| Notify::new());
+    let [to_sweep, to_prepare, to_purge, to_complete] = [(); 4].map(|()| Notify::new());
+    let sweep = async {
+        loop {
+            to_sweep.notified().await;
+            let began = Instant::now();
+            for shard in service.shards().filter(|shard| service.epoch(*shard).is_ok()) {
+                if let Err(error) = tenant::finish(&service, shard).await {
+                    tracing::debug!(shard = shard.0, %error, "failed to erase a tenant; will retry");
+                }
+            }
+            sleep(began.elapsed().max(IDLE_INTERVAL)).await;
+        }
+    };
     let prepare = async {
         loop {
             to_prepare.notified().await;
@@ -57,7 +69,8 @@ async fn run(service: Arc<Erasures>) {
     tokio::select! {
         biased;
         () = service.shared.closing() => {}
-        () = watch(&service, [&to_prepare, &to_purge, &to_complete]) => {}
+        () = watch(&service, [&to_sweep, &to_prepare, &to_purge, &to_complete]) => {}
+        () = sweep => {}
         () = prepare => {}
         () = keep_purging(&service, &to_purge) => {}
         () = complete => {}
@@ -65,7 +78,7 @@ async fn run(service: Arc<Erasures>) {
 }
 
 /// Wakes the parts that have work, and updates the metrics.
-async fn watch(service: &Erasures, [to_prepare, to_purge, to_complete]: [&Notify; 3]) {
+async fn watch(service: &Erasures, [to_sweep, to_prepare, to_purge, to_complete]: [&Notify; 4]) {
     let mut interval = Some(IDLE_INTERVAL);
     let mut is_used = false;
     loop {
@@ -87,6 +100,10 @@ async fn watch(service: &Erasures, [to_prepare, to_purge, to_complete]: [&Notify
                 must_poll = true;
                 continue;
             };
+            if !register.unswept.is_empty() {
+                must_poll = true;
+                to_sweep.notify_one();
+            }
             if register.unprepared().next().is_some() {
                 to_prepare.notify_one();
             }

@@ -42,6 +42,10 @@ pub(super) enum Request {
         tenant: Tenant,
         after: Option<EntityId>,
     },
+    /// Commits a tenant's tombstone, after which the owner erases the tenant's entities by itself.
+    CloseTenant {
+        digest: [u8; 32],
+    },
     /// Asks the owner of shard 0 whether the backups lack the erased entities.
     EraseBackups {
         erasures: Vec<Erasure>,
@@ -78,6 +82,7 @@ pub(crate) enum Response {
         needs: Seq,
     },
     Swept(Swept),
+    Closed,
     /// Why the backups may still have an entity.
     Backups(Result<(), String>),
 }

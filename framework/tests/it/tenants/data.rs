@@ -118,6 +118,33 @@ async fn erased_tenant_accepts_no_new_entities() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn interrupted_erasure_of_a_tenant_finishes_by_itself() {
+    let world = World::new();
+    let start = async || world.builder().register(Notebook).start().await.unwrap();
+    let count = async |handle: &TenantNode| handle.keys::<Notebook>(None, 99).await.unwrap().len();
+    let node = start().await;
+    let [acme, other, _] = tenants(&node);
+    for key in 0..60 {
+        write(&acme, &key.to_string(), "t").await;
+    }
+    write(&other, "0", "t").await;
+    let has_begun = async {
+        while count(&acme).await == 60 {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::select! {
+        () = has_begun => node.kill().await,
+        _ = acme.erase_all() => panic!("the erasure was not interrupted"),
+    }
+    let node = start().await;
+    let [acme, other, _] = tenants(&node);
+    assert!(count(&acme).await > 0);
+    sleep(secs(20)).await;
+    assert_eq!((count(&acme).await, count(&other).await), (0, 1));
+}
+
+#[tokio::test(start_paused = true)]
 async fn tenant_is_erased_while_its_entities_are_being_created() {
     let node = start().await;
     let [acme, ..] = tenants(&node);

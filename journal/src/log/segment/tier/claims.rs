@@ -30,6 +30,7 @@ use super::{
 use crate::{
     env::Env,
     error::JournalError,
+    id::Timestamp,
     log::format::{
         layout::create_atomically,
         origin::{Earlier, OriginFile},
@@ -103,6 +104,7 @@ pub(crate) struct Claims {
     had_earlier: AtomicBool,
     keep_ms: u64,
     opened: Instant,
+    opened_at: Timestamp,
 }
 
 impl Claims {
@@ -148,7 +150,13 @@ impl Claims {
             had_earlier: false.into(),
             keep_ms: if config.url.is_empty() { 0 } else { config.keep_ms },
             opened: Instant::now(),
+            opened_at: env.clock.now(),
         })
+    }
+
+    /// Returns the time in milliseconds. It ignores steps of the clock, which would expire objects.
+    fn now(&self) -> u64 {
+        self.opened_at.plus(self.opened.elapsed()).0
     }
 
     pub(crate) fn lease(self: &Arc<Self>, salt: u64) -> Arc<Lease> {
@@ -182,7 +190,7 @@ impl Claims {
         if salts.is_empty() || self.keep_ms == 0 {
             return Ok(());
         }
-        let now = self.env.clock.now().0;
+        let now = self.now();
         let mut record = self.record.lock();
         record.kept.retain(|(salt, _)| !salts.contains(salt));
         record.kept.extend(salts.iter().map(|salt| (*salt, now)));
@@ -205,7 +213,7 @@ impl Claims {
 
     /// Stops keeping the files that were replaced this long ago. Returns whether there were any.
     fn release_kept(&self, age_ms: u64) -> bool {
-        let horizon = self.env.clock.now().0.saturating_sub(age_ms);
+        let horizon = self.now().saturating_sub(age_ms);
         let mut record = self.record.lock();
         let before = record.kept.len();
         record.kept.retain(|(_, replaced)| age_ms > 0 && *replaced > horizon);
