@@ -14,6 +14,19 @@ impl Serialize for Bomb {
     }
 }
 
+/// A reply that panics when it is dropped.
+#[derive(Debug, Serialize, Deserialize)]
+struct Fuse;
+
+static FUSES_DROPPED: AtomicUsize = AtomicUsize::new(0);
+
+impl Drop for Fuse {
+    fn drop(&mut self) {
+        FUSES_DROPPED.fetch_add(1, SeqCst);
+        std::panic::resume_unwind(Box::new("injected panic"));
+    }
+}
+
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 #[serde(untagged)]
 enum Untagged {
@@ -27,6 +40,7 @@ commands! {
     /// Replies with this many bytes, after an event or else after a timer.
     struct Talk { bytes: usize, writes: bool } -> Bytes;
     struct Explode -> Bomb;
+    struct Light -> Fuse;
     struct Ambiguous -> Result<Vec<Untagged>, ()>;
 }
 
@@ -36,7 +50,7 @@ impl EventSourced for Speaker {
     const KIND: &'static str = "speaker";
     type State = ();
     type Event = Moved;
-    type Commands = (Talk, Explode, Ambiguous);
+    type Commands = (Talk, Explode, Light, Ambiguous);
 
     fn apply((): &mut (), _: &Moved) {}
 
@@ -53,12 +67,23 @@ handler!(Speaker, Talk, |(), talk, _| {
     }
 });
 handler!(Speaker, Explode, |(), _, _| Effect::reply(Bomb));
+handler!(Speaker, Light, |(), _, _| Self::persist(Moved::Added { by: 1 }).reply_with(Fuse));
 handler!(Speaker, Ambiguous, |(), _, _| {
     Self::persist(Moved::Added { by: 1 }).reply_with(Ok(vec![Untagged::Large(3)]))
 });
 
 fn speaker(node: &Node) -> EntityRef<Speaker> {
     node.entity("one").unwrap()
+}
+
+/// The thread that learns of the commit drops the reply, and no actor contains that panic.
+#[tokio::test(start_paused = true)]
+async fn entity_outlives_a_reply_that_panics_when_its_caller_is_gone() {
+    let node = World::new().builder().register(Speaker).start().await.unwrap();
+    assert!(speaker(&node).ask(Light).into_future().now_or_never().is_none());
+    settle().await;
+    assert_eq!(FUSES_DROPPED.load(SeqCst), 1);
+    assert_eq!(speaker(&node).ask(Talk { bytes: 3, writes: true }).await.unwrap().len(), 3);
 }
 
 /// Large replies beyond a limit stay in the journal instead of the snapshot, and none is lost.
