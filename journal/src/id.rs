@@ -30,13 +30,14 @@
 //! # A shard's commit order
 //!
 //! A *position* (`Position`) identifies a record within its shard's commit order. It packs a Raft
-//! log index (48 bits) and an offset within that entry (16 bits), so it has gaps (decision 0004).
+//! log index (48 bits) and an offset within that entry (16 bits), so it has gaps.
 //! Readers see a position once it is applied. Entries up to *purged* have left the Raft log, but
 //! their events remain in sealed files.
 //!
 //! A node writes under a *writer epoch*. Applying its claim of a shard sets the current epoch to
-//! the greater of the Raft term and the previous epoch plus one. In a restored lineage (decision
-//! 0050), terms start at the lineage's number, and log indexes at 65,536 times that.
+//! the greater of the Raft term and the previous epoch plus one. In a restored lineage (see
+//! `docs/design/backups.md`), terms start at the lineage's number, and log indexes at 65,536 times
+//! that.
 //!
 //! ```text
 //! tail cursor ≤ last batch ≤ applied ≤ committed ≤ last log id of the leader

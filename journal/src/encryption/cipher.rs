@@ -1,7 +1,8 @@
 //! Data keys: AES-256-GCM with nonces that never repeat.
 //!
 //! Every message is stored with its nonce, so no counter has to survive a crash. Each time a key is
-//! loaded, its nonces count up from a new random 96-bit number. Decision 0046 has the argument.
+//! loaded, its nonces count up from a new random 96-bit number. `docs/design/security.md` explains
+//! why they do not repeat.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -56,7 +56,7 @@
 //!
 //! - If a valid frame has a `flush` beyond the point at which the chain of valid frames ends, the
 //!   data at that point was once durable. That indicates corruption rather than a torn tail. See
-//!   decision 0002.
+//!   `docs/design/recovery.md`.
 //! - If two sealed files overlap after a crash, the wider and newer one is kept and the other is
 //!   removed. A segment that is covered by a sealed file is also removed.
 

@@ -2,8 +2,7 @@
 //!
 //! A retry is a new delivery, together with a `Received` event from a sender that stands for the
 //! abandoned one. Every release replays both events and keeps that sender in its snapshots, so the
-//! abandoned delivery is never retried twice (decision 0040). Discarding one writes only the
-//! `Received` event.
+//! abandoned delivery is never retried twice. Discarding one writes only the `Received` event.
 
 use std::fmt;
 
