@@ -81,7 +81,7 @@ fn speaker(node: &Node) -> EntityRef<Speaker> {
 async fn entity_outlives_a_reply_that_panics_when_its_caller_is_gone() {
     let node = World::new().builder().register(Speaker).start().await.unwrap();
     assert!(speaker(&node).ask(Light).into_future().now_or_never().is_none());
-    settle().await;
+    sleep(millis(100)).await;
     assert_eq!(FUSES_DROPPED.load(SeqCst), 1);
     assert_eq!(speaker(&node).ask(Talk { bytes: 3, writes: true }).await.unwrap().len(), 3);
 }
