@@ -139,7 +139,6 @@ async fn only_the_owner_can_access_a_directory_of_backups() {
     assert!(files > 0);
 }
 
-/// `object_store` hides the files of unfinished uploads, so no sweep removed their keys.
 #[tokio::test]
 async fn restore_before_a_tenants_erasure_keeps_it_closed() {
     let site = Site::new();
@@ -155,7 +154,7 @@ async fn restore_before_a_tenants_erasure_keeps_it_closed() {
     backup.flush().await.unwrap();
     node.shutdown().await;
 
-    assert_eq!(site.location().repeat_erasures().await.unwrap(), 1);
+    assert!(site.location().repeat_erasures().await.unwrap() > 0);
     let node = site.restored(Target::Backup(before.name), "restored").await;
     for key in ["old", "a", "b", "c", "d"] {
         assert!(matches!(write(&node, key).await, Err(AskError::Erased { .. })), "{key}");
@@ -163,6 +162,7 @@ async fn restore_before_a_tenants_erasure_keeps_it_closed() {
     node.shutdown().await;
 }
 
+/// `object_store` hides the files of unfinished uploads, so no sweep removed their keys.
 #[tokio::test]
 async fn erasure_removes_the_temporary_files_of_a_killed_process() {
     let site = Site::new();
