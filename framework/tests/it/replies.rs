@@ -77,13 +77,14 @@ fn speaker(node: &Node) -> EntityRef<Speaker> {
 }
 
 /// The thread that learns of the commit drops the reply, and no actor contains that panic.
-#[tokio::test(start_paused = true)]
+#[tokio::test]
 async fn entity_outlives_a_reply_that_panics_when_its_caller_is_gone() {
-    let node = World::new().builder().register(Speaker).start().await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::builder(dir.path()).register(Speaker).start().await.unwrap();
     assert!(speaker(&node).ask(Light).into_future().now_or_never().is_none());
-    sleep(millis(100)).await;
-    assert_eq!(FUSES_DROPPED.load(SeqCst), 1);
+    until_within(secs(10), "the drop", async || FUSES_DROPPED.load(SeqCst) == 1).await;
     assert_eq!(speaker(&node).ask(Talk { bytes: 3, writes: true }).await.unwrap().len(), 3);
+    node.shutdown().await;
 }
 
 /// Large replies beyond a limit stay in the journal instead of the snapshot, and none is lost.

@@ -398,7 +398,8 @@ async fn replaced_objects_are_kept_for_a_snapshot_of_the_volume() {
     larger.tier.local_bytes = 1 << 30;
     for (keep_ms, expected) in [(3_600_000, before), (3_600_000, before), (1, 0)] {
         larger.tier.keep_ms = keep_ms;
-        let node = start(&site, "data", &larger).await;
+        let env = Env { clock: site.env.clock.clone(), ..inline_env() };
+        let node = start_with(&site, site.builder("data").env(env), &larger).await;
         wait_for(&node, |it| it.bytes == 0).await;
         clock.ahead_ms.store(2 * keep_ms, SeqCst);
         tokio::time::sleep(10 * GRACE).await;
