@@ -3,7 +3,7 @@
 use duractor_journal::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::format::manifest::Manifest;
+use crate::format::manifest::{Manifest, Range};
 
 /// The full backups and restorable periods of a location, oldest first.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,7 +49,15 @@ impl Catalog {
             bytes: full.bytes,
             events: full.events,
         });
-        let ranges = manifest.ranges.iter().map(|range| RestoreRange {
+        // If the clock has since stepped over a superseded range, its times were the right ones.
+        let is_in_gap = |range: &&Range| {
+            let next = manifest.ranges.iter().find(|it| it.last.time >= range.first.time);
+            next.is_some_and(|next| next.first.time > range.last.time)
+        };
+        let superseded = manifest.superseded.iter().flat_map(|it| &it.ranges).filter(is_in_gap);
+        let mut ranges: Vec<_> = superseded.chain(&manifest.ranges).collect();
+        ranges.sort_by_key(|range| range.first.time);
+        let ranges = ranges.into_iter().map(|range| RestoreRange {
             from: range.first.time,
             to: range.last.time,
             lineage: range.lineage,

@@ -25,9 +25,9 @@ fn is_needed(last: &Manifest, running: Option<&String>, name: &str) -> bool {
     if name.starts_with(names::ERASURES) {
         last.lists_erasures(name)
     } else if name.starts_with(names::FULL) {
-        last.fulls.iter().map(|full| &full.dir).chain(running).any(|dir| name.starts_with(dir))
+        last.kept_fulls().map(|full| &full.dir).chain(running).any(|dir| name.starts_with(dir))
     } else {
-        last.fulls.first().is_none_or(|oldest| number > oldest.after)
+        last.kept_fulls().next().is_none_or(|oldest| number > oldest.after)
     }
 }
 

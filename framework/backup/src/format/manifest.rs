@@ -12,8 +12,6 @@ use crate::error::show;
 const MAX_RANGES: usize = 512;
 /// The difference between two times beyond which a clock has stepped, rather than drifted.
 pub(crate) const CLOCK_STEP: Duration = Duration::from_secs(60);
-/// The most time that a location's points can span and still all be blamed on a clock.
-const YOUNG: Duration = Duration::from_hours(1);
 
 /// A consistent cut: one position per shard, and the time at which they were current.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,6 +97,16 @@ pub(crate) struct Retired {
     pub(crate) erasures: String,
 }
 
+/// The catalog from before a clock went back to before all of its points. Either their times or the
+/// later ones are wrong, so both stay restorable.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Superseded {
+    /// The manifest that began the next catalog.
+    pub(crate) by: u64,
+    pub(crate) fulls: Vec<Full>,
+    pub(crate) ranges: Vec<Range>,
+}
+
 /// The record that commits a step of archiving. It also has the catalog of the whole location.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
@@ -143,6 +151,9 @@ pub(crate) struct Manifest {
     /// Whether a restore had paused the writer's work.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) work_paused: bool,
+    /// Oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) superseded: Vec<Superseded>,
 }
 
 /// The only object that is overwritten. It reveals a missing newest manifest, and shows that an
@@ -187,6 +198,11 @@ impl Manifest {
     /// Returns whether the manifest's own chain has a full backup.
     pub(crate) fn has_full(&self) -> bool {
         self.fulls.last().is_some_and(|full| full.chain == self.chain)
+    }
+
+    /// Returns the full backups whose objects are needed, beginning with the oldest.
+    pub(crate) fn kept_fulls(&self) -> impl Iterator<Item = &Full> {
+        self.superseded.iter().flat_map(|catalog| &catalog.fulls).chain(&self.fulls)
     }
 
     /// Returns whether an object has the erasures of this lineage or of a retired one.
@@ -261,13 +277,12 @@ impl Manifest {
     /// A clock that has stepped forward and back stamped those, because its first step has left the
     /// gap in which `now` lies. A clock that is merely behind is almost never in a gap.
     ///
-    /// If the first step came before the first point, there is no gap. The clock is then believed only
-    /// while the location is young, so that a wrong one costs few points.
+    /// The first step can also have come before the first point. The result is then manifest 0.
     pub(crate) fn before_step(&self, now: Timestamp) -> Option<Mark> {
         let past = self.ranges.partition_point(|range| range.last.time <= now);
         let next = self.ranges.get(past).map_or(self.time(), |range| range.first.time);
         let start = Mark { manifest: 0, time: Timestamp(0) };
-        let start = self.ranges.last().filter(|it| it.last.time.since(next) < YOUNG).map(|_| start);
+        let start = self.ranges.first().map(|_| start);
         let end = self.ranges[..past].last().map(|range| range.last).or(start);
         end.filter(|_| next.since(now) > CLOCK_STEP)
     }
@@ -275,6 +290,12 @@ impl Manifest {
     /// Unlists the points after `end`, whose times are wrong, and begins a range with this manifest's
     /// own. They must be restorable.
     pub(crate) fn undo_step(&mut self, end: Mark) {
+        if end.manifest == 0 {
+            // Without a gap, nothing shows that it is not the present time that is wrong.
+            let fulls = self.fulls.iter().filter(|full| full.first.manifest < self.number);
+            let (fulls, ranges) = (fulls.cloned().collect(), self.ranges.clone());
+            self.superseded.push(Superseded { by: self.number, fulls, ranges });
+        }
         self.ranges.retain(|range| range.last.manifest <= end.manifest);
         let earlier = self.fulls.partition_point(|full| full.first.manifest <= end.manifest);
         if let Some(mut full) = self.fulls.split_off(earlier).pop() {
@@ -342,10 +363,12 @@ impl Manifest {
         let by_count = self.fulls.len().saturating_sub(count.max(1));
         let by_age = self.fulls.iter().rposition(|full| full.first.time <= horizon).unwrap_or(0);
         self.fulls.drain(..by_count.min(by_age));
+        let oldest = self.fulls.first().map(|full| full.first);
+        self.superseded.retain(|it| oldest.is_some_and(|oldest| oldest.manifest <= it.by));
         let used: Vec<_> =
-            self.fulls.iter().map(|it| self.erasures_of(it.chain).to_owned()).collect();
+            self.kept_fulls().map(|it| self.erasures_of(it.chain).to_owned()).collect();
         self.retired.retain(|retired| used.contains(&retired.erasures));
-        let Some(oldest) = self.fulls.first().map(|full| full.first) else { return };
+        let Some(oldest) = oldest else { return };
         self.ranges.retain(|range| range.last.manifest >= oldest.manifest);
         if let Some(range) = self.ranges.first_mut() {
             range.first = oldest;
@@ -411,13 +434,29 @@ mod tests {
     }
 
     #[test]
-    fn a_time_before_all_points_is_believed_only_by_a_young_location() {
-        for (span, end) in [(3_599_000, Some(0)), (3_600_000, None)] {
-            let (first, last) = (mark(100_000), mark(100_000 + span));
-            let ranges = vec![Range { chain: 1, lineage: 0, first, last }];
-            let all = Manifest { ranges, ..Manifest::default() };
-            assert_eq!(all.before_step(Timestamp(5)), end.map(mark), "{span}");
-        }
+    fn superseded_catalog_is_kept_as_long_as_the_first_backup_after_it() {
+        let mut all = catalog();
+        all.ranges[0].first.time = Timestamp(100_000);
+        all.ranges[0].last.time = Timestamp(100_001);
+        all.ranges.truncate(1);
+        let end = all.before_step(Timestamp(5)).expect("a step");
+        all.number = 50;
+        all.points = vec![Point { time: Timestamp(5), positions: Vec::new() }];
+        all.undo_step(end);
+        all.retain(1, Timestamp(5));
+        assert_eq!((all.fulls.len(), all.superseded[0].fulls.clone()), (1, catalog().fulls));
+        all.fulls.push(Full { first: mark(60), ..all.fulls[0].clone() });
+        all.retain(1, Timestamp(60));
+        assert_eq!(all.superseded, []);
+    }
+
+    #[test]
+    fn stored_superseded_catalog_opens() {
+        let stored = r#"{"by":9,"fulls":[],"ranges":[{"chain":1,"lineage":0,
+            "first":{"manifest":3,"time":3},"last":{"manifest":8,"time":8}}]}"#;
+        let ranges = vec![Range { chain: 1, lineage: 0, first: mark(3), last: mark(8) }];
+        let expected = Superseded { by: 9, fulls: Vec::new(), ranges };
+        assert_eq!(serde_json::from_str::<Superseded>(stored).ok(), Some(expected));
     }
 
     #[test]

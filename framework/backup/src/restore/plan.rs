@@ -77,7 +77,13 @@ impl Plan {
         let time = time.unwrap_or(newest.last.time);
         let is_open = newest.last.manifest == catalog.number && time > newest.last.time;
         let slack = if is_open { latest.head.interval() + SLACK } else { Duration::ZERO };
-        let range = range_of(&catalog.ranges, time, slack).ok_or_else(|| location.empty())??;
+        let listed = range_of(&catalog.ranges, time, slack).ok_or_else(|| location.empty())?;
+        let (range, fulls) = listed.map(|range| (range, &catalog.fulls)).or_else(|error| {
+            let found = catalog.superseded.iter().rev().find_map(|earlier| {
+                Some((range_of(&earlier.ranges, time, Duration::ZERO)?.ok()?, &earlier.fulls))
+            });
+            found.ok_or(error)
+        })?;
         let last = find_manifest(location, range, time).await?;
         let point = last.points.iter().rfind(|point| point.time <= time);
         let unlisted = || {
@@ -86,7 +92,7 @@ impl Plan {
         };
         let point = point.cloned().ok_or_else(unlisted)?;
         let usable = |full: &&Full| full.chain == last.chain && full.first.manifest <= last.number;
-        let full = catalog.fulls.iter().rfind(usable).cloned().ok_or_else(unlisted)?;
+        let full = fulls.iter().rfind(usable).cloned().ok_or_else(unlisted)?;
         let erasures = location.erasures_of(&catalog, &erasures, full.chain).await?;
 
         let objects: Vec<ObjectRef> = location.read_json(&Full::index(&full.dir)).await?;

@@ -162,6 +162,38 @@ async fn points_have_true_times_after_a_clock_was_ahead() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn points_outlast_a_clock_that_is_behind_all_of_them() {
+    const DAYS: u64 = 2 * 86_400_000;
+    let pause = || tokio::time::sleep(Duration::from_secs(2));
+    let mut site = Site::paused();
+    let clock = site.stepped_clock();
+    clock.ahead_ms.store(DAYS, SeqCst);
+    let node = site.node("source").await;
+    let backup = site.back_up(&node);
+    let mut points = Vec::new();
+    for (n, ahead_ms) in [DAYS, DAYS, 0, DAYS].into_iter().enumerate() {
+        clock.ahead_ms.store(ahead_ms, SeqCst);
+        pause().await;
+        let texts = note::<KEPT>(&node, "a", &n.to_string()).await;
+        pause().await;
+        points.push((backup.flush().await.unwrap(), texts));
+        if n == 0 {
+            backup.create().await.unwrap();
+        }
+    }
+    node.shutdown().await;
+
+    let listed = site.location().catalog().await.unwrap().ranges;
+    for (n, (time, mut expected)) in points.into_iter().enumerate() {
+        assert!(listed.iter().any(|it| (it.from..=it.to).contains(&time)), "{n}: {listed:?}");
+        let node = site.restored(Target::Time(time), &n.to_string()).await;
+        expected.push("new".to_owned());
+        assert_eq!(note::<KEPT>(&node, "a", "new").await, expected);
+        node.shutdown().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn reading_outlasts_an_outage_of_the_store() {
     let site = crate::format::golden("format-1").await;
     site.link.lock().unwrap().is_down = true;

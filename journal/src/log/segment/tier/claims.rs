@@ -190,7 +190,8 @@ impl Claims {
         if salts.is_empty() || self.keep_ms == 0 {
             return Ok(());
         }
-        let now = self.now();
+        // If the clock was behind at the start, the next start would expire the objects early.
+        let now = self.now().max(self.env.clock.now().0);
         let mut record = self.record.lock();
         record.kept.retain(|(salt, _)| !salts.contains(salt));
         record.kept.extend(salts.iter().map(|salt| (*salt, now)));
