@@ -54,17 +54,11 @@ impl<R, E> AskBatch<R, E> {
             }
             queues[queue].push((place, request));
         }
-        // A reply that owns heap memory can have any size, and a link holds only so many large ones.
-        let most =
-            if std::mem::needs_drop::<R>() { CONCURRENCY.start() } else { CONCURRENCY.end() };
-        Self { queues, concurrency: *CONCURRENCY.start()..=*most, commit_status }
+        Self { queues, concurrency: CONCURRENCY, commit_status }
     }
 
-    /// Sets the maximum number of requests in flight, which is at least 1. The default is 64. If
-    /// the reply's type has a fixed size, it rises to 1,024 while replies take less than 100 ms.
-    ///
-    /// A command whose reply does not fit into its link's backlog of 64 MiB fails with an unknown
-    /// outcome, so keep the replies in flight below that size.
+    /// Sets the maximum number of requests in flight, which is at least 1. The default is 64, and
+    /// rises to 1,024 while replies take less than 100 ms.
     pub fn concurrency(self, requests: usize) -> Self {
         Self { concurrency: requests.max(1)..=requests.max(1), ..self }
     }
@@ -125,17 +119,14 @@ mod tests {
     use super::*;
 
     /// Returns the most requests in flight, if each takes this long.
-    async fn most_in_flight<R>(millis: u64, concurrency: Option<usize>) -> Option<R>
-    where
-        R: From<usize> + Ord + Send + 'static,
-    {
+    async fn most_in_flight(millis: u64, concurrency: Option<usize>) -> Option<usize> {
         let open = Arc::new(());
-        let request = |open: std::sync::Weak<()>| -> Request<R, AskError> {
+        let request = |open: std::sync::Weak<()>| -> Request<usize, AskError> {
             Box::pin(async move {
                 let _counted = open.upgrade();
                 let others = open.strong_count() - 1;
                 tokio::time::sleep(Duration::from_millis(millis)).await;
-                Ok(others.into())
+                Ok(others)
             })
         };
         let requests = (0..3_000).map(|_| (None, request(Arc::downgrade(&open))));
@@ -144,10 +135,9 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_quick_and_small_replies_raise_the_default_concurrency() {
-        assert_eq!(most_in_flight(5, None).await, Some(1024_usize));
-        assert_eq!(most_in_flight(5, None).await, Some(Box::new(64_usize)));
-        assert_eq!(most_in_flight(200, None).await, Some(64_usize));
-        assert_eq!(most_in_flight(5, Some(3)).await, Some(3_usize));
+    async fn only_quick_replies_raise_the_default_concurrency() {
+        assert_eq!(most_in_flight(5, None).await, Some(1024));
+        assert_eq!(most_in_flight(200, None).await, Some(64));
+        assert_eq!(most_in_flight(5, Some(3)).await, Some(3));
     }
 }

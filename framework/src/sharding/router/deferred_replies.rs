@@ -20,8 +20,12 @@ pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// Frames larger than this are sent as Bulk.
 const BULK_THRESHOLD: usize = 64 << 10;
 
-/// The maximum bytes of replies queued per lane, which the last reply may exceed.
-const MAX_BYTES: usize = 64 << 20;
+/// The bytes of replies queued in a lane from which its peer's commands are refused.
+const BACKED_UP_BYTES: usize = 64 << 20;
+
+/// The maximum bytes queued in a lane. The commands that were admitted before it backed up still add
+/// their replies.
+const MAX_BYTES: usize = 1 << 30;
 
 /// The overhead charged per reply, so that small ones are bounded too. Frames are allocated with
 /// spare capacity.
@@ -85,6 +89,12 @@ impl DeferredReplies {
             tokio::spawn(send_all(Arc::downgrade(self), lane));
         }
         true
+    }
+
+    /// Returns whether so many replies wait for a peer that it must not cause more.
+    pub(crate) fn is_backed_up(&self, to: Member) -> bool {
+        let waiting = self.waiting.lock();
+        waiting.iter().any(|((peer, _), queue)| *peer == to && queue.bytes >= BACKED_UP_BYTES)
     }
 
     fn next(&self, lane: Lane) -> Option<DeferredReply> {
@@ -260,21 +270,33 @@ mod tests {
         assert_eq!(error.commit_status(), CommitStatus::None);
     }
 
-    /// Beyond the limit on deferred replies, callers get an error instead of their reply.
-    #[tokio::test]
-    async fn deferred_replies_are_bounded() {
+    /// The replies of executed commands wait, and the peer's next command has no effect.
+    #[tokio::test(start_paused = true)]
+    async fn backed_up_replies_hold_back_commands() {
         let link = LimitedLink::new(BULK_THRESHOLD);
         let router = Router::for_test(link.clone());
         let until = Instant::now() + Duration::from_secs(60);
         for id in 1..=3 {
-            router.reply((PEER, id, until), Ok(Bytes::from(vec![0; MAX_BYTES / 2])));
+            router.reply((PEER, id, until), Ok(Bytes::from(vec![0; BACKED_UP_BYTES / 2])));
         }
-        let sent = link.sent.lock().clone();
-        let [(Priority::Data, frame)] = &sent[..] else { panic!("{} were sent", sent.len()) };
-        let reported = Frame::decode(frame).expect("a frame");
-        let Frame::Reply { id: 3, reply: Err(rejection) } = &reported else {
-            panic!("{reported:?}")
-        };
-        assert!(rejection.text.starts_with("executed") && rejection.is_transient, "{rejection:?}");
+        router.rejection(0, Options::default(), Instant::now() + RETRY_INTERVAL).await;
+        let (_, command) = link.sent.lock().pop().expect("a command");
+        router.frame(PEER, Frame::decode(&command));
+        sleep(RETRY_INTERVAL).await;
+        let (_, reply) = link.sent.lock().pop().expect("a reply");
+        let Ok(Frame::Reply { reply: Err(refusal), .. }) = Frame::decode(&reply) else { panic!() };
+        assert!(refusal.text.contains("replies") && refusal.is_transient, "{refusal:?}");
+        link.open();
+        sleep(2 * RETRY_INTERVAL).await;
+        assert_eq!(link.classes(), [Priority::Bulk; 3]);
+        assert!(!router.late.is_backed_up(PEER));
+    }
+
+    #[tokio::test]
+    async fn deferred_replies_are_bounded() {
+        let late = DeferredReplies::new(LimitedLink::new(0), Channel::Entities);
+        let (reply, until) = (Bytes::from(vec![0; 1 << 20]), Instant::now() + RETRY_INTERVAL);
+        let queued = (0..2048).take_while(|_| late.send(PEER, reply.clone(), until));
+        assert_eq!(queued.count(), MAX_BYTES >> 20);
     }
 }

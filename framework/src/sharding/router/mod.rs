@@ -418,6 +418,11 @@ impl Router {
             return self.reply(back, Err(AskError::unknown_command(entity.kind(), command)));
         }
         let shard = self.map.of(&entity);
+        // The caller sends the command again. An ordered one must keep its place instead.
+        if ask.place.is_none() && self.late.is_backed_up(from) {
+            let reason = "earlier replies to this node are waiting for its link";
+            return self.reply(back, Err(AskError::unavailable(shard, reason)));
+        }
         let Some(host) = self.host.get() else {
             return self.reply(back, Err(AskError::NotOwner { shard, leader: None }));
         };
