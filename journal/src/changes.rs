@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// A pause in a shard's writes, which ends when this value is released or dropped. See
-/// [`Journal::hold`](crate::Journal::hold).
+/// [`Archive::hold`](crate::Archive::hold).
 #[must_use = "dropping a hold ends it"]
 pub struct Hold {
     guard: Box<dyn Send>,
@@ -36,7 +36,7 @@ impl Hold {
     }
 }
 
-/// The changes in a range of a shard's log. See [`Journal::changes`](crate::Journal::changes).
+/// The changes in a range of a shard's log. See [`Archive::changes`](crate::Archive::changes).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Changes {
@@ -47,6 +47,6 @@ pub struct Changes {
     /// The end of the range that was read.
     pub through: Position,
     /// Whether some deletions, and events that are deleted by now, may be missing.
-    /// [`Journal::deleted_since`](crate::Journal::deleted_since) lists the affected entities.
+    /// [`Archive::deleted_since`](crate::Archive::deleted_since) lists the affected entities.
     pub compacted: bool,
 }

@@ -33,12 +33,13 @@
 //! | `follow` | filtered reads and backlogs agree with the tail, and reach the shard's end |
 //! | `owner` | ownership, confirmed reads and acknowledgement levels, as one node sees them |
 //! | `erasure` | erased entities are gone (skipped if the journal has no purger) |
-//! | `changes` | holds and changes for backups (skipped if the journal implements neither) |
+//! | `changes` | holds and changes for backups (skipped if the journal has no archive) |
+//! | `maintenance` | what the journal reports about its upkeep |
 //! | `restart` | durability across reopening (skipped if the journal is not persistent) |
 //! | `model` | random operations checked against a model |
 //!
-//! The suite runs one node, so it cannot check what a journal promises about other nodes, such as
-//! [`overlap`](Journal::overlap) and [`grace`](Journal::grace).
+//! The suite runs one node, so it cannot check that an [`overlap`](crate::Consensus::overlap) is
+//! long enough, or other promises about other nodes.
 
 use std::{collections::BTreeMap, future::Future, sync::Arc, time::Duration};
 
@@ -74,6 +75,7 @@ mod follow;
 mod import;
 mod kit;
 mod limits;
+mod maintenance;
 mod model;
 mod owner;
 mod read;
@@ -88,6 +90,7 @@ pub use erasure::*;
 pub use follow::*;
 pub use import::*;
 pub use limits::*;
+pub use maintenance::*;
 pub use model::*;
 pub use owner::*;
 pub use read::*;
@@ -108,10 +111,6 @@ pub trait Provider: Send + Sync {
     /// Whether written data survives [`reopen`](Provider::reopen). If not, the restart cases are
     /// skipped with a message.
     const PERSISTS: bool = false;
-
-    /// Whether the journal must implement [`Journal::skip_to`], which restores need. If not, its
-    /// case is skipped if the method returns [`JournalError::Unavailable`].
-    const SKIPS: bool = false;
 
     /// Opens a new, empty journal.
     fn open(&self) -> impl Future<Output = Arc<dyn Journal>> + Send;
@@ -246,10 +245,13 @@ macro_rules! journal_contract_cases {
             storage_id_identifies_the_data
             the_owner_may_read_and_write
             a_stale_epoch_is_not_confirmed
+            the_previous_owner_gives_way
             every_ack_level_commits
             an_erased_entity_is_gone
             a_hold_separates_earlier_from_later_writes
             changes_have_every_event_and_deletion
+            deletions_since_a_position_are_listed_in_pages
+            reports_agree_with_what_happened
         }
     };
 }

@@ -2,12 +2,7 @@
 //!
 //! [`Journal::follow`]: crate::Journal::follow
 
-use std::task::{Poll, ready};
-
-use futures_util::{
-    StreamExt,
-    stream::{self, BoxStream},
-};
+use futures_util::stream::BoxStream;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -132,58 +127,8 @@ impl Page {
 /// A stream of pages of bounded size. An error ends the stream.
 pub type Pages = BoxStream<'static, Result<Page, JournalError>>;
 
-/// Turns a wrapper's `tail` into pages.
-///
-/// A tail does not show that it has passed commits without records, such as claims and deletions.
-/// The unfiltered pages of the wrapped journal do, so each of them advances the result once the
-/// tail has returned that page's last record.
-pub(crate) fn pages_of(
-    mut tail: BoxStream<'static, Result<Vec<EventRecord>, JournalError>>,
-    wrapped: Option<Pages>,
-    filter: Filter,
-    mut at: Position,
-) -> Pages {
-    let mut wrapped = wrapped.unwrap_or_else(|| stream::empty().boxed()).fuse();
-    // The last record and the end of the wrapped journal's latest page.
-    let mut ahead: Option<(Position, Position)> = None;
-    let next = stream::poll_fn(move |context| {
-        loop {
-            if let Some((_, through)) = ahead.take_if(|(last, _)| *last <= at)
-                && through > at
-            {
-                at = through;
-                return Poll::Ready(Some(Ok(Page { records: Vec::new(), through })));
-            }
-            match tail.poll_next_unpin(context)? {
-                Poll::Ready(Some(mut records)) => {
-                    // Records that were passed already have been deleted since the tail read them.
-                    records.retain(|record| record.position > at);
-                    let page = Page::of(records, &filter);
-                    if page.through > at {
-                        at = page.through;
-                        return Poll::Ready(Some(Ok(page)));
-                    }
-                }
-                Poll::Ready(None) => return Poll::Ready(None),
-                Poll::Pending if ahead.is_some() => return Poll::Pending,
-                Poll::Pending => match ready!(wrapped.poll_next_unpin(context)) {
-                    Some(Ok(Page { records, through })) => {
-                        ahead = Some((records.last().map_or(at, |last| last.position), through));
-                    }
-                    Some(Err(error)) => {
-                        tail = stream::empty().boxed();
-                        return Poll::Ready(Some(Err(error)));
-                    }
-                    None => return Poll::Pending,
-                },
-            }
-        }
-    });
-    next.boxed()
-}
-
 /// The matching records that a reader has yet to read. See
-/// [`Journal::backlog`](crate::Journal::backlog).
+/// [`Indexes::backlog`](crate::Indexes::backlog).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backlog {
     /// Their number. It is exact unless many records must be examined. It may then include records

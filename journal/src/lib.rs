@@ -15,7 +15,7 @@
 //! | `histogram`, `stats` | [statistics](JournalStats) for monitoring |
 //! | `changes` | [holding](Hold) writes and reading [changes](Changes), for backups |
 //! | [`tier`] | the settings and the store of tiered history |
-//! | [`journal`] | the [`Journal`] trait: append, replay, head, delete, tail, import |
+//! | [`journal`] | the [`Journal`] trait, which stores events, and its other [`Parts`] |
 //! | `check` | batch validation |
 //! | [`memory`] | the in-memory journal |
 //! | [`log`] | the segmented log and its on-disk format |
@@ -80,8 +80,9 @@ pub use histogram::AtomicHistogram;
 pub use histogram::Histogram;
 pub use id::{EntityId, InvalidId, Position, Seq, ShardId, Term, Timestamp};
 pub use journal::{
-    Ack, AppendDone, Appended, AtomicAppendCallback, Backpressure, Deletions, Head, Imported,
-    Journal, ListedEntity, Ownership, Ownerships, RecordChunks, ReplayRange,
+    Ack, AppendDone, Appended, Archive, AtomicAppendCallback, Backpressure, Consensus, Deletions,
+    Head, Imported, Indexes, Journal, ListedEntity, Maintenance, OnDisk, Ownership, Ownerships,
+    Parts, PastEnd, Pending, RecordChunks, ReplayRange, SingleNode,
 };
 #[cfg(feature = "contract")]
 #[doc(hidden)]

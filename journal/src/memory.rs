@@ -7,9 +7,12 @@
 
 mod state;
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    ops::Deref,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use futures_util::{
@@ -27,11 +30,12 @@ use crate::{
     follow::{Filter, Page, Pages},
     id::{EntityId, Position, Seq, ShardId, Term},
     journal::{
-        Ack, AppendDone, AtomicAppendCallback, Backpressure, Deletions, Head, Journal,
-        RecordChunks, ReplayRange,
+        Ack, AppendDone, AtomicAppendCallback, Backpressure, Deletions, Head, Journal, OnDisk,
+        Parts, PastEnd, Pending, RecordChunks, ReplayRange, SingleNode,
     },
     purger::Purger,
     record::{AppendBatch, EventRecord, Limits},
+    shard_map::SharedShardMap,
     wait::until,
 };
 
@@ -46,6 +50,7 @@ const CHUNK_RECORDS: usize = 256;
 /// [reads](Self::fail_reads).
 pub struct MemoryJournal {
     inner: Arc<Inner>,
+    map: SharedShardMap,
 }
 
 struct Inner {
@@ -67,7 +72,7 @@ impl MemoryJournal {
         let state = Mutex::new(state);
         let full = AtomicBool::new(false);
         let inner = Inner { limits, shards, state, full, changed: Notify::new() };
-        Arc::new(MemoryJournal { inner: Arc::new(inner) })
+        Arc::new(MemoryJournal { inner: Arc::new(inner), map: SharedShardMap::new(shards) })
     }
 
     /// Pauses commits. Appends, claims and deletes are accepted or rejected as usual, but they do
@@ -109,8 +114,8 @@ impl MemoryJournal {
         self.inner.add_faults(n, error, true);
     }
 
-    /// Makes the next `n` calls to [`replay`](Journal::replay) and [`head`](Journal::head) return
-    /// `error`.
+    /// Makes the next `n` calls to [`replay`](Journal::replay) and [`head_from`](Journal::head_from)
+    /// return `error`.
     pub fn fail_reads(&self, n: usize, error: JournalError) {
         self.inner.lock().read_faults.extend(std::iter::repeat_n(error, n));
     }
@@ -124,29 +129,40 @@ impl Drop for MemoryJournal {
 
 /// Erased and deleted events are dropped when that commits, so nothing is left to purge.
 impl Purger for MemoryJournal {
-    fn registered(&self, shard: ShardId) -> BoxFuture<'static, Result<Seq, JournalError>> {
+    fn registered(&self, shard: ShardId) -> Pending<Seq> {
         Box::pin(std::future::ready(self.inner.read(shard, |shard| shard.registered)))
     }
 
-    fn purge(&self, _: Vec<(EntityId, Seq)>) -> BoxFuture<'static, Result<u64, JournalError>> {
+    fn purge(&self, _: Vec<(EntityId, Seq)>) -> Pending<u64> {
         Box::pin(std::future::ready(self.inner.lock().check_open().map(|()| 0)))
     }
 }
 
+/// Gives callers the methods of `dyn Journal`.
+impl Deref for MemoryJournal {
+    type Target = dyn Journal;
+
+    fn deref(&self) -> &dyn Journal {
+        self
+    }
+}
+
+impl SingleNode for MemoryJournal {}
+
 impl Journal for MemoryJournal {
-    fn purger(&self) -> Option<&dyn Purger> {
-        Some(self)
+    fn parts(&self) -> Parts<'_> {
+        Parts { purger: Some(self), ..Parts::new(self) }
     }
 
     fn limits(&self) -> Limits {
         self.inner.limits
     }
 
-    fn shards(&self) -> u16 {
-        self.inner.shards
+    fn shard_map(&self) -> SharedShardMap {
+        self.map.clone()
     }
 
-    fn claim(&self, shard: ShardId) -> BoxFuture<'static, Result<Term, JournalError>> {
+    fn claim(&self, shard: ShardId) -> Pending<Term> {
         self.inner.complete(self.inner.accept_claim(shard))
     }
 
@@ -154,7 +170,7 @@ impl Journal for MemoryJournal {
         self.inner.check_disk_space().err().map(|error| Backpressure { bytes: 0, error })
     }
 
-    fn submit_with(&self, batch: AppendBatch, _: Ack, done: AppendDone) {
+    fn submit_batch(&self, batch: AppendBatch, _: Ack, _: Option<OnDisk>, done: AppendDone) {
         if let Some((error, done)) = self.inner.accept_append(batch, done) {
             done(Err(error));
         }
@@ -176,27 +192,17 @@ impl Journal for MemoryJournal {
         }
     }
 
-    fn head(&self, entity: &EntityId) -> BoxFuture<'static, Result<Head, JournalError>> {
+    fn head_from(&self, entity: &EntityId, _: Seq) -> Pending<Head> {
         let head = self.inner.lock().read(entity, |stream| stream.head);
         Box::pin(async move { Ok(head?.unwrap_or_default()) })
     }
 
-    fn delete_to(
-        &self,
-        entity: &EntityId,
-        to: Seq,
-        epoch: Term,
-    ) -> BoxFuture<'static, Result<(), JournalError>> {
-        self.inner.complete(self.inner.accept_delete(entity, (to, false), epoch))
-    }
-
-    fn skip_to(
-        &self,
-        entity: &EntityId,
-        to: Seq,
-        epoch: Term,
-    ) -> BoxFuture<'static, Result<(), JournalError>> {
-        self.inner.complete(self.inner.accept_delete(entity, (to, true), epoch))
+    fn delete(&self, entity: &EntityId, to: Seq, epoch: Term, past_end: PastEnd) -> Pending<()> {
+        self.inner.complete(self.inner.accept_delete(
+            entity,
+            (to, past_end == PastEnd::Skip),
+            epoch,
+        ))
     }
 
     fn deletions(&self, shard: ShardId) -> Deletions {
@@ -211,21 +217,8 @@ impl Journal for MemoryJournal {
         shard: ShardId,
         after: Option<&EntityId>,
         max: usize,
-    ) -> BoxFuture<'static, Result<Vec<EntityId>, JournalError>> {
+    ) -> Pending<Vec<EntityId>> {
         Box::pin(std::future::ready(self.inner.read(shard, |shard| shard.entities(after, max))))
-    }
-
-    fn tail(&self, shard: ShardId, after: Position) -> RecordChunks {
-        if let Err(error) = self.inner.read(shard, Shard::end) {
-            return one_error(error);
-        }
-        let from = (self.inner.clone(), after);
-        stream::unfold(from, move |(inner, after)| async move {
-            let chunk = inner.next_records(shard, after).await;
-            let after = chunk.last()?.position;
-            Some((Ok(chunk), (inner, after)))
-        })
-        .boxed()
     }
 
     fn follow(&self, shard: ShardId, filter: Filter, after: Position) -> Pages {
@@ -241,7 +234,7 @@ impl Journal for MemoryJournal {
         .boxed()
     }
 
-    fn end(&self, shard: ShardId) -> BoxFuture<'static, Result<Position, JournalError>> {
+    fn end(&self, shard: ShardId) -> Pending<Position> {
         Box::pin(std::future::ready(self.inner.read(shard, Shard::end)))
     }
 
@@ -403,7 +396,7 @@ impl Inner {
     fn complete<T: Send + 'static>(
         &self,
         accepted: Result<oneshot::Receiver<T>, JournalError>,
-    ) -> BoxFuture<'static, Result<T, JournalError>> {
+    ) -> Pending<T> {
         self.commit_queue();
         Box::pin(async move { accepted?.await.map_err(|_| JournalError::Closed) })
     }
@@ -415,18 +408,6 @@ impl Inner {
             (state.queue.is_empty() && !state.committing).then_some(())
         })
         .await;
-    }
-
-    /// Waits for the shard's next records after `after`. Returns an empty chunk once the journal
-    /// has closed.
-    async fn next_records(&self, shard: ShardId, after: Position) -> Vec<EventRecord> {
-        until(&self.changed, || {
-            let state = self.lock();
-            let chunk = state.shards[usize::from(shard.0)].records_after(after, CHUNK_RECORDS);
-            let ended = state.closed && state.queue.is_empty();
-            (ended || !chunk.is_empty()).then_some(chunk)
-        })
-        .await
     }
 
     /// Waits for the next page. Returns `None` once the journal has shut down.

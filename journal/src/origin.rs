@@ -26,7 +26,7 @@ pub struct FirstSeen {
     pub volume: Option<u64>,
 }
 
-/// A log's directory. See [`Journal::directory`](crate::Journal::directory).
+/// A log's directory. See [`Maintenance::directory`](crate::Maintenance::directory).
 pub trait Directory: Send + Sync {
     /// Returns the verdict and the time at which it was reached, or `None` if the directory is not
     /// tracked. Does not block.

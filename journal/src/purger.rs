@@ -10,7 +10,7 @@ use crate::{
 };
 
 /// The part of a journal that physically removes erased data. See
-/// [`Journal::purger`](crate::Journal::purger).
+/// [`Parts::purger`](crate::Parts::purger).
 pub trait Purger: Send + Sync {
     /// Returns the sequence number of the last event in a shard's register on this node. Nodes poll
     /// this, so it must not read from disk each time.
@@ -21,7 +21,7 @@ pub trait Purger: Send + Sync {
     /// - everything of the entities that were erased before the call, including rejected writes;
     /// - shard data that was replaced or dropped before the call;
     /// - the events of each entity in `deleted` up to its sequence number, which must already be
-    ///   [deleted](crate::Journal::delete_to) and be the last of its batch.
+    ///   [deleted](crate::Journal::delete) and be the last of its batch.
     ///
     /// # Errors
     ///

@@ -112,7 +112,7 @@ impl Default for Limits {
     }
 }
 
-/// The requests that [`Journal::find_requests`](crate::Journal::find_requests) looks for.
+/// The requests that [`Indexes::find_requests`](crate::Indexes::find_requests) looks for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RequestSearch {
     /// The entity that may have executed them.

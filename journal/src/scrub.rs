@@ -3,7 +3,7 @@
 use crate::id::Timestamp;
 
 /// What a node's background scrub has done since the journal was opened. See
-/// [`Journal::scrub_status`](crate::Journal::scrub_status).
+/// [`Maintenance::scrub_status`](crate::Maintenance::scrub_status).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ScrubStatus {

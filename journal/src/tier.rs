@@ -136,7 +136,7 @@ pub struct TierStatus {
     pub has_leftovers: bool,
 }
 
-/// A journal's tiered history. See [`Journal::tier`](crate::Journal::tier).
+/// A journal's tiered history. See [`Maintenance::tier`](crate::Maintenance::tier).
 pub trait Tier: Send + Sync {
     /// Returns the current state. Does not block.
     fn status(&self) -> TierStatus;

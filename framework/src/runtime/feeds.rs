@@ -93,7 +93,7 @@ impl Feeds {
         }
     }
 
-    /// Appends batches like [`Journal::append_all`], and reports the writes.
+    /// Appends batches like the journal's `append_all`, and reports the writes.
     pub(crate) async fn append_all(
         &self,
         journal: &dyn Journal,
@@ -108,7 +108,7 @@ impl Feeds {
         appended
     }
 
-    /// Imports records like [`Journal::import`], and reports the writes.
+    /// Imports records like the journal's `import`, and reports the writes.
     pub(crate) async fn import(
         &self,
         journal: &dyn Journal,

@@ -1,6 +1,6 @@
 //! Stopping the writes of all of a node's entities for a while.
 //!
-//! Unlike a [hold](duractor_journal::Journal::hold), this lets the cluster and the archiver go on
+//! Unlike a [hold](duractor_journal::Archive::hold), this lets the cluster and the archiver go on
 //! writing their own records.
 
 use std::{

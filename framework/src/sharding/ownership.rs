@@ -22,7 +22,7 @@
 //!
 //! A deposed owner may not know that it was deposed. The journal rejects its writes, but it could
 //! still serve stale reads from memory. A reply that depends only on memory therefore waits until
-//! the journal has [confirmed](duractor_journal::Journal::confirm) the epoch. One confirmation
+//! the journal has [confirmed](duractor_journal::Consensus::confirm) the epoch. One confirmation
 //! serves all reads waiting on the shard. A confirmation requested before a read arrived proves
 //! nothing about that read, which waits for the next one. If the owner never changes, as on a
 //! single node, reads do not wait.
@@ -150,7 +150,7 @@ impl ShardOwnership {
         Some(self.epoch.load(SeqCst)).filter(|epoch| *epoch > 0).map(Term)
     }
 
-    /// Like [`epoch`](Self::epoch), but `None` during the [overlap](duractor_journal::Journal::overlap)
+    /// Like [`epoch`](Self::epoch), but `None` during the [overlap](duractor_journal::Consensus::overlap)
     /// with the previous owner, and during a pause.
     pub(crate) fn exclusive_epoch(&self) -> Option<Term> {
         self.epoch().filter(|epoch| epoch.0 == self.exclusive.load(SeqCst) && !self.is_paused())

@@ -1,15 +1,18 @@
 //! The implementation of [`Journal`].
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use duractor_journal::{
-    Ack, AppendBatch, AppendDone, AtomicAppendCallback, Backpressure, Changes, Deletions, EntityId,
-    EventRecord, Head, Hold, Journal, JournalError, JournalStats, Limits, Position, Purger,
-    RecordChunks, ReplayRange, RequestSearch, Seq, ShardId, Term,
+    Ack, AppendBatch, AppendDone, Archive, AtomicAppendCallback, Backpressure, Changes, Deletions,
+    EntityId, EventRecord, Head, Hold, Indexes, Journal, JournalError, JournalStats, Limits,
+    Maintenance, OnDisk, Parts, PastEnd, Pending, Position, Purger, RecordChunks, ReplayRange,
+    RequestSearch, ScrubStatus, Seq, ShardId, SingleNode, Term,
     check::{check_batch, check_together_in},
     encryption::KeyUsage,
     follow::{Filter, Pages},
+    origin::Directory,
     shard_map::SharedShardMap,
+    tier::Tier,
 };
 use futures_util::{
     FutureExt, StreamExt, TryFutureExt, TryStreamExt,
@@ -28,8 +31,6 @@ use crate::{
 
 /// The number of entities in a chunk of [`Journal::deletions`].
 const CHUNK_ENTITIES: usize = 1024;
-
-type Pending<T> = BoxFuture<'static, Result<T, JournalError>>;
 
 pub(crate) struct PostgresJournal {
     session: Arc<Session>,
@@ -61,11 +62,6 @@ impl PostgresJournal {
     fn shard_of(&self, entity: &EntityId) -> ShardId {
         self.session.map.of(entity)
     }
-
-    fn delete(&self, entity: &EntityId, to: Seq, epoch: Term, skips: bool) -> Pending<()> {
-        let change = Change::Delete { entity: entity.clone(), to, epoch, skips };
-        self.writer.write(self.shard_of(entity), change, None).map_ok(drop).boxed()
-    }
 }
 
 fn list(
@@ -85,13 +81,23 @@ impl Drop for PostgresJournal {
     }
 }
 
+/// This is for tools that have the database to themselves. A node replaces it with its leases.
+impl SingleNode for PostgresJournal {}
+
 impl Journal for PostgresJournal {
-    fn limits(&self) -> Limits {
-        self.session.settings.limits
+    fn parts(&self) -> Parts<'_> {
+        Parts {
+            consensus: self,
+            archive: Some(self),
+            indexes: Some(self),
+            purger: Some(self),
+            maintenance: Some(self),
+            storage_id: None,
+        }
     }
 
-    fn shards(&self) -> u16 {
-        self.session.map.count()
+    fn limits(&self) -> Limits {
+        self.session.settings.limits
     }
 
     fn shard_map(&self) -> SharedShardMap {
@@ -106,7 +112,7 @@ impl Journal for PostgresJournal {
         self.writer.check_capacity().err().map(|error| Backpressure { bytes: 0, error })
     }
 
-    fn submit_with(&self, batch: AppendBatch, _: Ack, done: AppendDone) {
+    fn submit_batch(&self, batch: AppendBatch, _: Ack, _: Option<OnDisk>, done: AppendDone) {
         if let Err(error) = check_batch(&batch, &self.limits()).and(self.writer.check_capacity()) {
             return done(Err(error));
         }
@@ -126,19 +132,13 @@ impl Journal for PostgresJournal {
         self.writer.submit(shard, Change::Append(batches), None, done);
     }
 
-    fn delete_to(&self, entity: &EntityId, to: Seq, epoch: Term) -> Pending<()> {
-        self.delete(entity, to, epoch, false)
+    fn delete(&self, entity: &EntityId, to: Seq, epoch: Term, past_end: PastEnd) -> Pending<()> {
+        let skips = past_end == PastEnd::Skip;
+        let change = Change::Delete { entity: entity.clone(), to, epoch, skips };
+        self.writer.write(self.shard_of(entity), change, None).map_ok(drop).boxed()
     }
 
-    fn skip_to(&self, entity: &EntityId, to: Seq, epoch: Term) -> Pending<()> {
-        self.delete(entity, to, epoch, true)
-    }
-
-    fn hold(&self, shard: ShardId) -> Result<Hold, JournalError> {
-        self.writer.hold(shard)
-    }
-
-    fn head(&self, entity: &EntityId) -> Pending<Head> {
+    fn head_from(&self, entity: &EntityId, _: Seq) -> Pending<Head> {
         let id = entity.clone();
         reading(
             &self.session,
@@ -166,12 +166,7 @@ impl Journal for PostgresJournal {
                 })
             })
         };
-        self.head(entity).map_ok(chunks).try_flatten_stream().boxed()
-    }
-
-    fn find_requests(&self, search: RequestSearch) -> Pending<Vec<EventRecord>> {
-        let shard = self.shard_of(&search.entity);
-        reading(&self.session, shard, |it| async move { requests::find(&it, &search).await })
+        self.head_from(entity, Seq::ZERO).map_ok(chunks).try_flatten_stream().boxed()
     }
 
     fn entities(
@@ -184,16 +179,6 @@ impl Journal for PostgresJournal {
         listed.map_ok(|listed| listed.into_iter().map(|(entity, _)| entity).collect()).boxed()
     }
 
-    fn deleted_since(
-        &self,
-        shard: ShardId,
-        since: Position,
-        after: Option<&EntityId>,
-        max: usize,
-    ) -> Pending<Vec<(EntityId, Seq)>> {
-        list(&self.session, shard, Some(since), (after.cloned(), max))
-    }
-
     fn deletions(&self, shard: ShardId) -> Deletions {
         let session = self.session.clone();
         let next = move |after| {
@@ -201,11 +186,6 @@ impl Journal for PostgresJournal {
                 .map_ok(|listed| listed.last().cloned().map(|(last, _)| (listed, Some(last))))
         };
         stream::try_unfold(None, next).boxed()
-    }
-
-    fn tail(&self, shard: ShardId, after: Position) -> RecordChunks {
-        let chunks = self.follow(shard, Filter::default(), after).map_ok(|page| page.records);
-        chunks.try_filter(|records| future::ready(!records.is_empty())).boxed()
     }
 
     fn follow(&self, shard: ShardId, filter: Filter, after: Position) -> Pages {
@@ -235,37 +215,6 @@ impl Journal for PostgresJournal {
         })
     }
 
-    fn changes(
-        &self,
-        shard: ShardId,
-        after: Position,
-        through: Position,
-        max_bytes: usize,
-    ) -> Pending<Changes> {
-        reading(&self.session, shard, |it| async move {
-            read::changes(&it, shard, (after, through), max_bytes).await
-        })
-    }
-
-    fn key_usage(&self) -> Vec<KeyUsage> {
-        encryption::usage(&self.session)
-    }
-
-    fn purger(&self) -> Option<&dyn Purger> {
-        Some(self)
-    }
-
-    fn stats(&self) -> Option<JournalStats> {
-        let mut stats = JournalStats::default();
-        stats.commits = self.writer.commits.read();
-        Some(stats)
-    }
-
-    fn stopped(&self) -> BoxFuture<'static, JournalError> {
-        let session = self.session.clone();
-        Box::pin(async move { session.stopped().await })
-    }
-
     fn shutdown(&self) -> BoxFuture<'static, ()> {
         self.writer.close();
         let (session, writer) = (self.session.clone(), self.writer.clone());
@@ -279,6 +228,78 @@ impl Journal for PostgresJournal {
             }
             session.database.close_idle();
         })
+    }
+}
+
+impl Archive for PostgresJournal {
+    fn hold(&self, shard: ShardId) -> Result<Hold, JournalError> {
+        self.writer.hold(shard)
+    }
+
+    fn changes(
+        &self,
+        shard: ShardId,
+        after: Position,
+        through: Position,
+        max_bytes: usize,
+    ) -> Pending<Changes> {
+        reading(&self.session, shard, |it| async move {
+            read::changes(&it, shard, (after, through), max_bytes).await
+        })
+    }
+
+    fn deleted_since(
+        &self,
+        shard: ShardId,
+        since: Position,
+        after: Option<&EntityId>,
+        max: usize,
+    ) -> Pending<Vec<(EntityId, Seq)>> {
+        list(&self.session, shard, Some(since), (after.cloned(), max))
+    }
+}
+
+impl Indexes for PostgresJournal {
+    fn find_requests(&self, search: RequestSearch) -> Pending<Vec<EventRecord>> {
+        let shard = self.shard_of(&search.entity);
+        reading(&self.session, shard, |it| async move { requests::find(&it, &search).await })
+    }
+}
+
+impl Maintenance for PostgresJournal {
+    fn stopped(&self) -> BoxFuture<'static, JournalError> {
+        let session = self.session.clone();
+        Box::pin(async move { session.stopped().await })
+    }
+
+    fn stats(&self) -> Option<JournalStats> {
+        let mut stats = JournalStats::default();
+        stats.commits = self.writer.commits.read();
+        Some(stats)
+    }
+
+    fn key_usage(&self) -> Vec<KeyUsage> {
+        encryption::usage(&self.session)
+    }
+
+    fn rest_after(&self, _: Duration) -> Duration {
+        Duration::ZERO
+    }
+
+    fn scrub_status(&self) -> Option<ScrubStatus> {
+        None
+    }
+
+    fn start_scrub(&self) -> bool {
+        false
+    }
+
+    fn tier(&self) -> Option<&dyn Tier> {
+        None
+    }
+
+    fn directory(&self) -> Option<Arc<dyn Directory>> {
+        None
     }
 }
 

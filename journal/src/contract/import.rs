@@ -35,14 +35,11 @@ pub async fn imports_keep_records_and_can_be_repeated<P: Provider>(provider: &P)
     }
 }
 
-/// The events before a gap in an import count as deleted. See [`Provider::SKIPS`].
+/// The events before a gap in an import count as deleted.
 pub async fn gaps_in_an_import_are_deleted_events<P: Provider>(provider: &P) {
     let mut kit = Kit::open(provider).await;
     let (id, empty) = (entity("gaps"), entity("empty"));
-    let skipped = kit.journal().skip_to(&empty, Seq(1), kit.term(&empty)).await;
-    if !P::SKIPS && matches!(skipped, Err(JournalError::Unavailable { .. })) {
-        return;
-    }
+    kit.journal().skip_to(&empty, Seq(1), kit.term(&empty)).await.expect("skipped");
     let records = [1, 2, 10, 11, 5_000_000_000, 5_000_000_001].map(|seq| record(&id, seq));
     kit.journal().import(records.into(), kit.term(&id)).await.expect("imported");
     let stale = kit.term(&empty);

@@ -52,6 +52,18 @@ pub async fn a_stale_epoch_is_not_confirmed<P: Provider>(provider: &P) {
     assert!(!kit.journal().is_confirmed(shard, stale), "a stale epoch counts as confirmed");
 }
 
+/// With early elections, an earlier epoch has no grace and a new owner's overlap runs out.
+pub async fn the_previous_owner_gives_way<P: Provider>(provider: &P) {
+    let mut kit = Kit::open(provider).await;
+    kit.journal().enable_early_elections();
+    let shard = ShardId(1);
+    let stale = kit.claim(shard).await;
+    kit.claim(shard).await;
+    assert_eq!(kit.journal().grace(shard, stale), Duration::ZERO, "the grace of an ended epoch");
+    tokio::time::sleep(kit.journal().overlap(shard)).await;
+    assert_eq!(kit.journal().overlap(shard), Duration::ZERO, "the overlap does not run out");
+}
+
 /// Batches are committed in call order at every acknowledgement level, and by `submit_early`.
 pub async fn every_ack_level_commits<P: Provider>(provider: &P) {
     let kit = Kit::open(provider).await;

@@ -16,7 +16,7 @@ use crate::{
 /// The maximum size of the batches that are submitted at a time, unless one is larger.
 const WINDOW_BYTES: usize = 4 << 20;
 
-/// The result of [`Journal::import`].
+/// The result of importing records into a [`Journal`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Imported {
@@ -26,8 +26,8 @@ pub struct Imported {
     pub skipped: u64,
 }
 
-pub(crate) async fn import<J: Journal + ?Sized>(
-    journal: &J,
+pub(crate) async fn import(
+    journal: &dyn Journal,
     records: Vec<EventRecord>,
     epoch: Term,
 ) -> Result<Imported, JournalError> {
@@ -91,8 +91,8 @@ fn last_seq(batch: &AppendBatch) -> Seq {
 }
 
 /// Appends the batches, and returns those that did not fit, in order, with their entity's head.
-async fn submit<J: Journal + ?Sized>(
-    journal: &J,
+async fn submit(
+    journal: &dyn Journal,
     batches: Vec<AppendBatch>,
     written: &mut u64,
 ) -> Result<Vec<(AppendBatch, Seq)>, JournalError> {
@@ -121,8 +121,8 @@ async fn submit<J: Journal + ?Sized>(
 
 /// Removes the events that exist from rejected batches, and skips the gap before each entity's
 /// first remaining event. Returns the batches to submit again.
-async fn align<J: Journal + ?Sized>(
-    journal: &J,
+async fn align(
+    journal: &dyn Journal,
     rejected: Vec<(AppendBatch, Seq)>,
     epoch: Term,
 ) -> Result<Vec<AppendBatch>, JournalError> {

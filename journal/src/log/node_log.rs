@@ -12,11 +12,7 @@ use super::{
     group_log::GroupLog,
     purge::LogPurger,
     read::{
-        follow::Follow,
-        listing::list,
-        replay::{Replay, Tail},
-        requests::find_requests,
-        verify::verify,
+        follow::Follow, listing::list, replay::Replay, requests::find_requests, verify::verify,
     },
     segment::{active::Live, file_set::FileSet, read_mode::cached_first},
     state::{
@@ -27,7 +23,7 @@ use super::{
         recover::{Recovered, index_applied},
         shared::{LogContext, Reply, SharedLock, State, Task},
     },
-    streams::{backlog, end, follow, next_page, next_piece},
+    streams::{backlog, end, next_page, next_piece},
     tiering::LogTier,
     write::{maintenance::Maintenance, preallocate::PreallocatedSegments, writer::Writer},
 };
@@ -275,7 +271,7 @@ impl NodeLog {
         self.shared.sync_latency.delay_ms()
     }
 
-    /// See [`Journal::rest_after`](crate::Journal::rest_after).
+    /// See [`Maintenance::rest_after`](crate::Maintenance::rest_after).
     pub(crate) fn rest_after(&self, worked: std::time::Duration) -> std::time::Duration {
         self.shared.rest_after(worked)
     }
@@ -396,7 +392,7 @@ impl NodeLog {
         self.shared.env.offload(job).await.unwrap_or(Err(JournalError::Closed))
     }
 
-    /// Implements [`Journal::few_entities`](crate::Journal::few_entities).
+    /// Implements [`Indexes::few_entities`](crate::Indexes::few_entities).
     pub(crate) async fn few_entities(
         &self,
         shard: ShardId,
@@ -425,7 +421,7 @@ impl NodeLog {
         shard: ShardId,
         after: Position,
     ) -> Result<Vec<crate::record::EventRecord>, JournalError> {
-        let mut tail = Tail::new(self.shared.files.clone(), shard, after);
+        let mut tail = super::read::replay::Tail::new(self.shared.files.clone(), shard, after);
         let mut records = Vec::new();
         loop {
             let next = tail.next()?;
@@ -436,18 +432,8 @@ impl NodeLog {
         }
     }
 
-    /// Streams a shard's applied records after `after` in commit order, waiting for new ones. The
-    /// stream ends when the log stops.
-    pub(crate) fn tail(&self, shard: ShardId, after: Position) -> RecordChunks {
-        if let Err(error) = self.check_shard(shard) {
-            return Box::pin(stream::iter([Err(error)]));
-        }
-        let tail = Tail::new(self.shared.files.clone(), shard, after);
-        let shared = self.shared.clone();
-        Box::pin(stream::unfold(Some(tail), move |tail| follow(shared.clone(), shard, tail)))
-    }
-
-    /// Streams the records of [`tail`](Self::tail) that match a filter.
+    /// Streams a shard's applied records after `after` that match a filter, in commit order, and
+    /// waits for new ones. The stream ends when the log stops.
     pub(crate) fn follow(&self, shard: ShardId, filter: Filter, after: Position) -> Pages {
         if let Err(error) = self.check_shard(shard) {
             return Box::pin(stream::iter([Err(error)]));

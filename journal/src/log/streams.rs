@@ -1,12 +1,9 @@
-//! Stream steps for replay, tail and follow: which thread reads each chunk, and when a tail waits.
+//! Stream steps for replay and follow: which thread reads each chunk, and when a reader waits.
 
 use std::sync::Arc;
 
 use super::{
-    read::{
-        follow::Follow,
-        replay::{Replay, Tail},
-    },
+    read::{follow::Follow, replay::Replay},
     segment::read_mode::{ReadMiss, ReadMode},
     state::shared::LogContext,
 };
@@ -19,10 +16,10 @@ use crate::{
 };
 
 /// A chunk of records, and the state from which to read the next one.
-pub(crate) type Piece<S> = Option<(Result<Vec<EventRecord>, JournalError>, Option<S>)>;
+pub(crate) type Piece = Option<(Result<Vec<EventRecord>, JournalError>, Option<Replay>)>;
 
 /// Reads the next chunk of a replay: inline if it is cached, otherwise on a blocking thread.
-pub(crate) async fn next_piece(env: Env, replay: Option<Replay>) -> Piece<Replay> {
+pub(crate) async fn next_piece(env: Env, replay: Option<Replay>) -> Piece {
     let mut replay = replay?;
     let read = match replay.next_cached() {
         Ok(records) => Ok(records),
@@ -44,29 +41,6 @@ pub(crate) async fn next_piece(env: Env, replay: Option<Replay>) -> Piece<Replay
             Some((Ok(records), Some(replay)))
         }
         Err(error) => Some((Err(error), None)),
-    }
-}
-
-/// Returns the next records of a shard, waiting for them if necessary.
-pub(crate) async fn follow(
-    shared: Arc<LogContext>,
-    shard: ShardId,
-    tail: Option<Tail>,
-) -> Piece<Tail> {
-    let mut tail = tail?;
-    loop {
-        let applied = shared.group(shard).applied.notified();
-        tokio::pin!(applied);
-        applied.as_mut().enable();
-        let stopped = shared.is_stopped();
-        let (read, back) = shared.env.offload(move || (tail.next(), tail)).await?;
-        tail = back;
-        match read {
-            Ok(records) if !records.is_empty() => return Some((Ok(records), Some(tail))),
-            Ok(_) if stopped => return None,
-            Ok(_) => applied.await,
-            Err(error) => return Some((Err(error), None)),
-        }
     }
 }
 
@@ -110,7 +84,7 @@ pub(crate) async fn next_page(
     }
 }
 
-/// Implements [`Journal::backlog`](crate::Journal::backlog).
+/// Implements [`Indexes::backlog`](crate::Indexes::backlog).
 pub(crate) async fn backlog(
     shared: Arc<LogContext>,
     shard: ShardId,

@@ -3,7 +3,7 @@
 //! A closed link usually means that the leader's process has ended, but it proves nothing. An
 //! early election therefore still waits for the [short promise](super::promise), after which the old
 //! leader serves no reads. Its ownership lasts longer, which the winner reports as its
-//! [overlap](crate::Journal::overlap).
+//! [overlap](crate::Consensus::overlap).
 //!
 //! Each follower first polls the other connected voters, and stands only if all of them agree. They
 //! agree only to a candidate that ranks above them, so at most one stands. If anything fails, the

@@ -339,7 +339,7 @@ impl Proposals {
         }
     }
 
-    /// See [`Journal::grace`](crate::Journal::grace). `whole` is the time from the start of a lapse.
+    /// See [`Consensus::grace`](crate::Consensus::grace). `whole` is the time from the start of a lapse.
     pub(crate) fn grace(&self, epoch: Term, whole: Duration) -> Duration {
         let state = self.state.lock();
         match state.grace_ends {

@@ -254,7 +254,7 @@ impl Replica {
         self.quorum_acked_at().is_some_and(|at| at.elapsed() < promised)
     }
 
-    /// See [`Journal::overlap`](crate::Journal::overlap). The period starts with the first call
+    /// See [`Consensus::overlap`](crate::Consensus::overlap). The period starts with the first call
     /// after an early election was won.
     pub(crate) fn overlap(&self) -> Duration {
         if planted!(OverlapIgnored) {
@@ -454,7 +454,7 @@ impl Replica {
         acked_at.map_or(Duration::ZERO, |at| lease.saturating_sub(at.elapsed()))
     }
 
-    /// See [`Journal::barrier`](crate::Journal::barrier).
+    /// See [`Consensus::barrier`](crate::Consensus::barrier).
     pub(crate) async fn barrier(&self) -> Result<Position, JournalError> {
         let generation = self.lease.generation();
         let status = self.raft.server_metrics().borrow_watched().state;
@@ -483,7 +483,7 @@ impl Replica {
         Ok(position_of(ready.applied().map(|id| id.index)))
     }
 
-    /// See [`Journal::on_all_voters`](crate::Journal::on_all_voters).
+    /// See [`Consensus::on_all_voters`](crate::Consensus::on_all_voters).
     pub(crate) async fn on_all_voters(&self) -> Result<(), JournalError> {
         let applied = self.log.state().applied.map(|id| id.index);
         let mut metrics = self.raft.metrics();
@@ -504,14 +504,14 @@ impl Replica {
         Err(JournalError::OutcomeUnknown { shard: self.shard, reason })
     }
 
-    /// See [`Journal::is_confirmed`](crate::Journal::is_confirmed).
+    /// See [`Consensus::is_confirmed`](crate::Consensus::is_confirmed).
     pub(crate) fn is_confirmed(&self, epoch: Term) -> bool {
         self.lease.is_cached_lease_valid(self.lease_limit.get())
             && self.log.state().epoch == epoch
             && !buggify("lease_unused")
     }
 
-    /// See [`Journal::has_lease`](crate::Journal::has_lease).
+    /// See [`Consensus::has_lease`](crate::Consensus::has_lease).
     pub(crate) fn has_lease(&self) -> bool {
         self.lease.holds(self.quorum_acked_at(), self.lease_limit.get())
     }

@@ -1,7 +1,7 @@
 //! Mutation tests for the journal contract suite: each injected bug is caught by the case meant for
 //! it, and the correct journal passes all cases, including those with restarts.
 
-mod defaulted;
+mod methods;
 
 use super::*;
 
@@ -103,7 +103,8 @@ impl Session {
         match self.store.bug {
             Bug::AcceptsWrongSeq => batch.expected_seq = self.head_now(&batch.entity).last_seq,
             Bug::AppendIgnoresEpoch => {
-                batch.epoch = batch.epoch.max(self.term_now(batch.entity.shard(self.shards())));
+                batch.epoch =
+                    batch.epoch.max(self.term_now(batch.entity.shard(self.store.journal.shards())));
             }
             Bug::LosesLastEventOfBatch if batch.events.len() > 1 => {
                 batch.events.pop();
@@ -194,7 +195,7 @@ fn now<T>(future: BoxFuture<'static, T>) -> T {
     tokio::task::unconstrained(future).now_or_never().unwrap()
 }
 
-fn closed_stream() -> RecordChunks {
+fn closed_stream<T: Send + 'static>() -> stream::BoxStream<'static, Result<T, JournalError>> {
     stream::iter([Err(JournalError::Closed)]).boxed()
 }
 
@@ -208,19 +209,9 @@ fn map(
 }
 
 impl Journal for Session {
-    fn inner(&self) -> Option<&dyn Journal> {
-        Some(&*self.store.journal)
-    }
+    forward_journal!(.store.journal => parts limits shard_map shortage end);
 
-    fn limits(&self) -> Limits {
-        self.store.journal.limits()
-    }
-
-    fn shards(&self) -> u16 {
-        self.store.journal.shards()
-    }
-
-    fn claim(&self, shard: ShardId) -> BoxFuture<'static, Result<Term, JournalError>> {
+    fn claim(&self, shard: ShardId) -> Pending<Term> {
         if self.is_closed() {
             return Box::pin(ready(Err(JournalError::Closed)));
         }
@@ -235,7 +226,7 @@ impl Journal for Session {
         };
         self.store.terms.lock().unwrap().insert(shard.0, term);
         if self.bug(Bug::ClaimTouchesAllShards) && term.0 > 1 {
-            for shard in 0..self.shards() {
+            for shard in 0..self.store.journal.shards() {
                 now(self.store.journal.claim(ShardId(shard))).unwrap();
             }
         }
@@ -243,7 +234,7 @@ impl Journal for Session {
         Box::pin(ready(Ok(if repeated { Term(term.0 - 1) } else { term })))
     }
 
-    fn submit_with(&self, mut batch: AppendBatch, _: Ack, done: AppendDone) {
+    fn submit_batch(&self, mut batch: AppendBatch, _: Ack, _: Option<OnDisk>, done: AppendDone) {
         if self.is_closed() {
             return done(Err(JournalError::Closed));
         }
@@ -286,7 +277,7 @@ impl Journal for Session {
                 });
             }
             Bug::ClaimOvertakes => {
-                let shard = batch.entity.shard(self.shards());
+                let shard = batch.entity.shard(self.store.journal.shards());
                 let current = self.term_now(shard);
                 if batch.epoch < current {
                     let stale = batch.epoch;
@@ -322,7 +313,8 @@ impl Journal for Session {
                 // Skip the batches that would be rejected and write the others.
                 let fits = |batch: &AppendBatch| {
                     batch.expected_seq == self.head_now(&batch.entity).last_seq
-                        && batch.epoch >= self.term_now(batch.entity.shard(self.shards()))
+                        && batch.epoch
+                            >= self.term_now(batch.entity.shard(self.store.journal.shards()))
                 };
                 if batches.iter().all(fits) {
                     return journal.submit_all(batches, done);
@@ -340,16 +332,6 @@ impl Journal for Session {
         }
     }
 
-    fn append(&self, batch: AppendBatch) -> BoxFuture<'static, Result<Appended, JournalError>> {
-        if self.bug(Bug::AppendIsLazy) {
-            let journal = self.store.journal.clone();
-            return Box::pin(async move { journal.append(batch).await });
-        }
-        let (tx, rx) = oneshot::channel();
-        self.submit(batch, Box::new(move |result| drop(tx.send(result))));
-        Box::pin(async move { rx.await.unwrap() })
-    }
-
     fn replay(&self, entity: &EntityId, mut range: ReplayRange) -> RecordChunks {
         if self.is_closed() {
             return closed_stream();
@@ -365,7 +347,7 @@ impl Journal for Session {
             return self
                 .store
                 .journal
-                .tail(entity.shard(self.shards()), Position::ZERO)
+                .tail(entity.shard(self.store.journal.shards()), Position::ZERO)
                 .take(1)
                 .boxed();
         }
@@ -391,7 +373,7 @@ impl Journal for Session {
         chunks
     }
 
-    fn head(&self, entity: &EntityId) -> BoxFuture<'static, Result<Head, JournalError>> {
+    fn head_from(&self, entity: &EntityId, _: Seq) -> Pending<Head> {
         if self.is_closed() {
             return Box::pin(ready(Err(JournalError::Closed)));
         }
@@ -406,12 +388,13 @@ impl Journal for Session {
         Box::pin(ready(Ok(head)))
     }
 
-    fn delete_to(
+    fn delete(
         &self,
         entity: &EntityId,
         mut to: Seq,
         mut epoch: Term,
-    ) -> BoxFuture<'static, Result<(), JournalError>> {
+        past_end: PastEnd,
+    ) -> Pending<()> {
         if self.is_closed() {
             return Box::pin(ready(Err(JournalError::Closed)));
         }
@@ -423,15 +406,16 @@ impl Journal for Session {
             Bug::DeleteIgnoresEpoch => epoch = Term(u64::MAX),
             _ => {}
         }
-        self.store.journal.delete_to(&entity, to, epoch)
+        self.store.journal.delete(&entity, to, epoch, past_end)
     }
 
     fn deletions(&self, shard: ShardId) -> Deletions {
         let journal = &self.store.journal;
         match self.store.bug {
             Bug::DeletionsOfAllShards => {
-                let all: Vec<_> =
-                    (0..self.shards()).map(|shard| journal.deletions(ShardId(shard))).collect();
+                let all: Vec<_> = (0..self.store.journal.shards())
+                    .map(|shard| journal.deletions(ShardId(shard)))
+                    .collect();
                 stream::iter(all).flatten().boxed()
             }
             Bug::DeletionsForgotten => stream::empty().boxed(),
@@ -444,7 +428,7 @@ impl Journal for Session {
         shard: ShardId,
         after: Option<&EntityId>,
         max: usize,
-    ) -> BoxFuture<'static, Result<Vec<EntityId>, JournalError>> {
+    ) -> Pending<Vec<EntityId>> {
         if self.is_closed() {
             return Box::pin(ready(Err(JournalError::Closed)));
         }
@@ -455,32 +439,37 @@ impl Journal for Session {
         Box::pin(ready(found))
     }
 
-    fn tail(&self, shard: ShardId, after: Position) -> RecordChunks {
+    fn follow(&self, shard: ShardId, filter: Filter, after: Position) -> Pages {
         if self.is_closed() {
             return closed_stream();
         }
-        let journal = &self.store.journal;
+        let follow = |shard, after| self.store.journal.follow(shard, filter.clone(), after);
+        let altered = |change: Box<dyn Fn(Vec<EventRecord>) -> Vec<EventRecord> + Send>| {
+            let alter = move |page: Page| Page { records: change(page.records), ..page };
+            follow(shard, after).map_ok(alter).boxed()
+        };
         let tail = match self.store.bug {
             Bug::TailIncludesItsStart if after > Position::ZERO => {
-                journal.tail(shard, Position::from_u64(after.to_u64() - 1))
+                follow(shard, Position::from_u64(after.to_u64() - 1))
             }
             Bug::TailSkipsRestOfBatch if after > Position::ZERO => {
-                journal.tail(shard, Position::new(after.index(), u16::MAX))
+                follow(shard, Position::new(after.index(), u16::MAX))
             }
-            Bug::TailGivesTwice => map(journal.tail(shard, after), |mut records| {
-                records.push(records[records.len() - 1].clone());
+            Bug::TailGivesTwice => altered(Box::new(|mut records| {
+                records.extend(records.last().cloned());
                 records
-            }),
-            Bug::TailEnds => journal.tail(shard, after).take(1).boxed(),
-            Bug::TailLosesRecord => map(journal.tail(shard, after), |mut records| {
+            })),
+            Bug::TailEnds => follow(shard, after).take(1).boxed(),
+            Bug::TailLosesRecord => altered(Box::new(|mut records| {
                 records.retain(|record| record.seq != Seq(7));
                 records
-            }),
+            })),
             Bug::TailOfAllShards => {
-                let all = (0..self.shards()).map(|shard| journal.tail(ShardId(shard), after));
+                let all =
+                    (0..self.store.journal.shards()).map(|shard| follow(ShardId(shard), after));
                 stream::select_all(all).boxed()
             }
-            _ => map(journal.tail(shard, after), self.break_records()),
+            _ => altered(Box::new(self.break_records())),
         };
         let closed = self.closed.clone();
         let end = async move { until(&closed.1, || closed.0.load(SeqCst).then_some(())).await };
@@ -559,7 +548,6 @@ catches! {
     repeating_a_term: ClaimRepeatsTerm => claims_give_growing_terms;
     claiming_all_shards: ClaimTouchesAllShards => shards_are_claimed_apart;
     claims_overtaking_writes: ClaimOvertakes => a_claim_settles_what_came_before;
-    appending_at_the_first_poll: AppendIsLazy => an_append_is_taken_up_by_the_call;
     acknowledging_before_the_commit: AcksBeforeCommit => an_acknowledged_event_is_read_at_once;
     completing_in_another_order: CompletionsReversed => completions_come_in_commit_order;
     ignoring_case: KeysIgnoreCase => any_key_has_its_own_stream;

@@ -33,7 +33,6 @@ impl Log {
 
 impl Provider for Log {
     const PERSISTS: bool = true;
-    const SKIPS: bool = true;
 
     async fn open(&self) -> Arc<dyn Journal> {
         let n = self.opened.fetch_add(1, Ordering::Relaxed);

@@ -12,7 +12,6 @@ mod memory_contract;
 mod memory_hooks;
 mod transport_catches;
 mod transport_memory;
-mod wrapper;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,12 +31,14 @@ use std::{
 use duractor_journal::{
     Ack, AppendBatch, AppendDone, Appended, AtomicAppendCallback, Deletions, EntityId, Env,
     EventRecord, Head, Journal, JournalError, Limits, LogConfig, LogJournal, LogReader, Member,
-    MemoryJournal, NewEvent, Position, RecordChunks, ReplayRange, Request, RequestId, Seq, ShardId,
-    Term, Timestamp,
+    MemoryJournal, NewEvent, OnDisk, Parts, PastEnd, Pending, Position, RecordChunks, ReplayRange,
+    Request, RequestId, Seq, ShardId, Term, Timestamp,
     contract::{Provider, cases},
     disk::{Disk, DiskFile, DiskLock, StdDisk},
     encryption::{EncryptionError, FileKeys, KeyId, Keyring, MasterKey},
     env::Entropy,
+    follow::{Filter, Page, Pages},
+    forward_journal,
     probe::Probe,
     wait::until,
 };

@@ -5,8 +5,6 @@ use super::*;
 struct Memory;
 
 impl Provider for Memory {
-    const SKIPS: bool = true;
-
     async fn open(&self) -> Arc<dyn Journal> {
         MemoryJournal::new(4, Limits::default())
     }

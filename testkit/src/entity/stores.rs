@@ -13,10 +13,9 @@ use std::{
 
 use duractor::{EntityId, Journal, Seq, storage::SnapshotStore};
 use duractor_journal::{
-    Ack, AppendBatch, AppendDone, Appended, AtomicAppendCallback, Corruption, Deletions,
-    EventRecord, Head, JournalError, Limits, MemoryJournal, Position, RecordChunks, ReplayRange,
-    ShardId, Term,
-    follow::{Filter, Pages},
+    Ack, AppendBatch, AppendDone, Appended, AtomicAppendCallback, Corruption, EventRecord, Head,
+    JournalError, Limits, MemoryJournal, OnDisk, Parts, PastEnd, Pending, Position, RecordChunks,
+    ReplayRange, ShardId, SingleNode, Term, forward_journal,
 };
 use duractor_snapshot::{Criteria, MemorySnapshots, Retention, Saved, Snapshot, SnapshotError};
 use futures_util::{
@@ -182,16 +181,16 @@ impl StoreHandle {
     }
 }
 
+impl SingleNode for StoreHandle {}
+
 impl Journal for StoreHandle {
-    fn limits(&self) -> Limits {
-        self.stores.journal.limits()
+    forward_journal!(.stores.journal => limits shard_map shortage deletions entities follow end);
+
+    fn parts(&self) -> Parts<'_> {
+        Parts::new(self)
     }
 
-    fn shards(&self) -> u16 {
-        self.stores.journal.shards()
-    }
-
-    fn claim(&self, shard: ShardId) -> BoxFuture<'static, Result<Term, JournalError>> {
+    fn claim(&self, shard: ShardId) -> Pending<Term> {
         if self.is_read_only() {
             // Any nonzero term works. With term 0 the shard would have no owner and its entities
             // would not run.
@@ -200,7 +199,7 @@ impl Journal for StoreHandle {
         self.stores.journal.claim(shard)
     }
 
-    fn submit_with(&self, batch: AppendBatch, _: Ack, done: AppendDone) {
+    fn submit_batch(&self, batch: AppendBatch, _: Ack, _: Option<OnDisk>, done: AppendDone) {
         if self.is_read_only() {
             return done(Err(JournalError::Closed));
         }
@@ -235,48 +234,18 @@ impl Journal for StoreHandle {
         }
     }
 
-    fn head(&self, entity: &EntityId) -> BoxFuture<'static, Result<Head, JournalError>> {
+    fn head_from(&self, entity: &EntityId, _: Seq) -> Pending<Head> {
         match self.faults().and_then(|mut faults| faults.heads.pop_front()) {
             Some(error) => Box::pin(ready(Err(error))),
             None => self.stores.journal.head(entity),
         }
     }
 
-    fn delete_to(
-        &self,
-        entity: &EntityId,
-        to: Seq,
-        epoch: Term,
-    ) -> BoxFuture<'static, Result<(), JournalError>> {
+    fn delete(&self, entity: &EntityId, to: Seq, epoch: Term, past_end: PastEnd) -> Pending<()> {
         if self.is_read_only() {
             return Box::pin(ready(Err(JournalError::Closed)));
         }
-        self.stores.journal.delete_to(entity, to, epoch)
-    }
-
-    fn deletions(&self, shard: ShardId) -> Deletions {
-        self.stores.journal.deletions(shard)
-    }
-
-    fn entities(
-        &self,
-        shard: ShardId,
-        after: Option<&EntityId>,
-        max: usize,
-    ) -> BoxFuture<'static, Result<Vec<EntityId>, JournalError>> {
-        self.stores.journal.entities(shard, after, max)
-    }
-
-    fn tail(&self, shard: ShardId, after: Position) -> RecordChunks {
-        self.stores.journal.tail(shard, after)
-    }
-
-    fn follow(&self, shard: ShardId, filter: Filter, after: Position) -> Pages {
-        self.stores.journal.follow(shard, filter, after)
-    }
-
-    fn end(&self, shard: ShardId) -> BoxFuture<'static, Result<Position, JournalError>> {
-        self.stores.journal.end(shard)
+        self.stores.journal.delete(entity, to, epoch, past_end)
     }
 
     fn shutdown(&self) -> BoxFuture<'static, ()> {

@@ -176,34 +176,9 @@ async fn timeline_has_the_same_entries_in_pages_of_any_size_and_withholds_payloa
 /// A journal that notes the entity of each event that is read.
 struct Counting(Arc<MemoryJournal>, Arc<Mutex<Vec<EntityId>>>);
 
-type Pending<T> = BoxFuture<'static, Result<T, JournalError>>;
-
-macro_rules! forward {
-    ($($name:ident($($argument:ident: $type:ty),*) $(-> $result:ty)?;)+) => {$(
-        fn $name(&self, $($argument: $type),*) $(-> $result)? {
-            self.0.$name($($argument),*)
-        }
-    )+};
-}
-
 impl Journal for Counting {
-    forward! {
-        limits() -> Limits;
-        shards() -> u16;
-        claim(shard: ShardId) -> Pending<Term>;
-        submit_with(batch: AppendBatch, ack: Ack, done: AppendDone);
-        submit_all(batches: Vec<AppendBatch>, done: AtomicAppendCallback);
-        head(entity: &EntityId) -> Pending<Head>;
-        delete_to(entity: &EntityId, to: Seq, epoch: Term) -> Pending<()>;
-        deletions(shard: ShardId) -> Deletions;
-        entities(shard: ShardId, after: Option<&EntityId>, max: usize) -> Pending<Vec<EntityId>>;
-        tail(shard: ShardId, after: Position) -> RecordChunks;
-        shutdown() -> BoxFuture<'static, ()>;
-    }
-
-    fn inner(&self) -> Option<&dyn Journal> {
-        Some(&*self.0)
-    }
+    duractor_journal::forward_journal!(.0 => parts limits shard_map claim shortage submit_batch
+        submit_all delete head_from deletions entities follow end shutdown);
 
     fn replay(&self, entity: &EntityId, range: ReplayRange) -> RecordChunks {
         let read = self.1.clone();

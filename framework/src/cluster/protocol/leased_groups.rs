@@ -3,14 +3,11 @@
 //! A shard's lease holder is its leader. Every live node can take the shard over at once, so each
 //! appears as a voter that has caught up.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use duractor_journal::{
-    Ack, AppendBatch, AppendDone, AtomicAppendCallback, Deletions, EntityId, EventRecord,
-    GroupStatus, Head, Imported, Journal, JournalError, Limits, ListedEntity, Member, Ownership,
-    Ownerships, Position, RecordChunks, ReplayRange, RequestSearch, Role, Seq, ShardId, ShardMap,
-    Term,
-    follow::{Backlog, Filter, Pages},
+    Consensus, EntityId, GroupStatus, Journal, JournalError, Member, Ownership, Ownerships, Parts,
+    Position, Role, ShardId, ShardMap, Term, forward_journal,
 };
 use futures_util::{
     FutureExt, StreamExt,
@@ -28,54 +25,17 @@ pub(crate) struct LeasedGroups {
     pub(crate) me: Member,
 }
 
-macro_rules! forward {
-    ($(fn $name:ident($($argument:ident: $type:ty),*) $(-> $result:ty)?;)*) => {$(
-        fn $name(&self, $($argument: $type),*) $(-> $result)? {
-            self.storage.journal.$name($($argument),*)
-        }
-    )*};
+impl Journal for LeasedGroups {
+    fn parts(&self) -> Parts<'_> {
+        let storage_id = Some(self.storage.cluster_id);
+        Parts { consensus: self, storage_id, ..self.storage.journal.parts() }
+    }
+
+    forward_journal!(.storage.journal => limits shard_map claim shortage submit_batch submit_all
+        delete replay head_from deletions entities follow end shutdown);
 }
 
-impl Journal for LeasedGroups {
-    fn inner(&self) -> Option<&dyn Journal> {
-        Some(&*self.storage.journal)
-    }
-
-    // The required methods, and the derived ones that the storage may implement faster.
-    forward! {
-        fn limits() -> Limits;
-        fn shards() -> u16;
-        fn claim(shard: ShardId) -> Pending<'static, Term>;
-        fn submit_with(batch: AppendBatch, ack: Ack, done: AppendDone);
-        fn submit_all(batches: Vec<AppendBatch>, done: AtomicAppendCallback);
-        fn replay(entity: &EntityId, range: ReplayRange) -> RecordChunks;
-        fn find_requests(search: RequestSearch) -> Pending<'static, Vec<EventRecord>>;
-        fn head(entity: &EntityId) -> Pending<'static, Head>;
-        fn delete_to(entity: &EntityId, to: Seq, epoch: Term) -> Pending<'static, ()>;
-        fn import(records: Vec<EventRecord>, epoch: Term) -> Pending<'_, Imported>;
-        fn deletions(shard: ShardId) -> Deletions;
-        fn entities(shard: ShardId, after: Option<&EntityId>, max: usize)
-            -> Pending<'static, Vec<EntityId>>;
-        fn tail(shard: ShardId, after: Position) -> RecordChunks;
-        fn follow(shard: ShardId, filter: Filter, after: Position) -> Pages;
-        fn backlog(shard: ShardId, filter: Filter, after: Position) -> Pending<'static, Backlog>;
-        fn shutdown() -> BoxFuture<'static, ()>;
-    }
-
-    fn entities_with_last_event<'a>(
-        &'a self,
-        shard: ShardId,
-        kind: &'a str,
-        after: Option<&'a EntityId>,
-        max: usize,
-    ) -> Pending<'a, Vec<ListedEntity>> {
-        self.storage.journal.entities_with_last_event(shard, kind, after, max)
-    }
-
-    fn storage_id(&self) -> Option<u64> {
-        Some(self.storage.cluster_id)
-    }
-
+impl Consensus for LeasedGroups {
     fn barrier(&self, shard: ShardId) -> Pending<'static, Position> {
         self.end(shard)
     }
@@ -91,6 +51,29 @@ impl Journal for LeasedGroups {
 
     fn has_lease(&self, shard: ShardId) -> bool {
         self.storage.leases.lease(shard).owner == Some(self.me)
+    }
+
+    // A lease moves only after it has expired or was given up, and then its epoch has ended.
+    fn overlap(&self, _: ShardId) -> Duration {
+        Duration::ZERO
+    }
+
+    fn grace(&self, _: ShardId, _: Term) -> Duration {
+        Duration::ZERO
+    }
+
+    fn enable_early_elections(&self) {}
+
+    fn has_replica(&self, shard: ShardId) -> bool {
+        self.storage.journal.has_replica(shard)
+    }
+
+    fn monotonic_read(&self, entity: &EntityId) -> Pending<'static, ()> {
+        self.storage.journal.monotonic_read(entity)
+    }
+
+    fn on_all_voters(&self, shard: ShardId) -> Pending<'static, ()> {
+        self.storage.journal.on_all_voters(shard)
     }
 
     fn ownerships(&self) -> Ownerships {
@@ -155,7 +138,7 @@ impl Groups for LeasedGroups {
     fn adopt_shard_map(&self, map: ShardMap) -> Pending<'_, ()> {
         // The journal learns of a split when it reads the end of the parent.
         Box::pin(async move {
-            for shard in (self.shards()..map.count()).map(ShardId) {
+            for shard in (self.shard_map().count()..map.count()).map(ShardId) {
                 self.end(map.origin(shard).map_or(shard, |split| split.parent)).await?;
             }
             Ok(())

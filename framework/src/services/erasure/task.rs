@@ -2,6 +2,7 @@
 //! numbers in memory once a second, and a standalone node waits for its first request.
 
 use std::{
+    collections::BTreeSet,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
@@ -40,12 +41,17 @@ pub(crate) fn start(service: Arc<Erasures>) -> AbortOnDrop {
 async fn run(service: Arc<Erasures>) {
     let [to_sweep, to_prepare, to_purge, to_complete] = [(); 4].map(|()| Notify::new());
     let sweep = async {
+        let mut failing = BTreeSet::new();
         loop {
             to_sweep.notified().await;
             let began = Instant::now();
             for shard in service.shards().filter(|shard| service.epoch(*shard).is_ok()) {
-                if let Err(error) = tenant::finish(&service, shard).await {
-                    tracing::debug!(shard = shard.0, %error, "failed to erase a tenant; will retry");
+                match tenant::finish(&service, shard).await {
+                    Ok(()) => drop(failing.remove(&shard)),
+                    Err(error) if failing.insert(shard) => {
+                        tracing::warn!(shard = shard.0, %error, "cannot erase a tenant; will retry");
+                    }
+                    Err(_) => {}
                 }
             }
             sleep(began.elapsed().max(IDLE_INTERVAL)).await;

@@ -2,7 +2,7 @@
 //!
 //! The shards' positions are a state that a crash of all nodes could have left, if there was a
 //! moment at which all of them were current. That is so if two readings agree. Otherwise the owners
-//! [hold](duractor_journal::Journal::hold) their writes for one round trip.
+//! [hold](duractor_journal::Archive::hold) their writes for one round trip.
 //!
 //! A snapshot can replace the events from which the state at the cut follows. The owners therefore
 //! take no such snapshots while the exporter keeps asking for their positions.

@@ -292,7 +292,7 @@ impl Worker {
         files::dir_of(self.data_dir(), self.name)
     }
 
-    /// Returns the [id](duractor_journal::Journal::storage_id) of the node's journal. A local sink
+    /// Returns the [id](duractor_journal::Parts::storage_id) of the node's journal. A local sink
     /// can store it to recognize a file from another node or cluster.
     #[must_use]
     pub fn storage_id(&self) -> Option<u64> {

@@ -5,7 +5,8 @@ use duractor_journal::{Backpressure, GroupStatus};
 use futures_util::stream::{self, BoxStream};
 
 use super::*;
-use crate::common::group::replica_methods;
+use crate::common::group::untimed_ownership;
+use duractor_journal::{Consensus, OnDisk, Ownerships, Parts, Pending, forward_journal};
 
 #[derive(Debug, Clone, Default)]
 pub struct Group {
@@ -311,9 +312,13 @@ impl Groups for MockGroups {
 }
 
 impl Journal for MockGroups {
-    replica_methods!();
+    forward_journal!(.world.journal => limits shard_map delete deletions entities follow end);
 
-    fn claim(&self, shard: ShardId) -> BoxFuture<'static, Result<Term, JournalError>> {
+    fn parts(&self) -> Parts<'_> {
+        Parts::new(self)
+    }
+
+    fn claim(&self, shard: ShardId) -> Pending<Term> {
         match self.check_leader(shard) {
             Ok(()) => self.world.journal.claim(shard),
             Err(error) => Box::pin(async { Err(error) }),
@@ -326,7 +331,7 @@ impl Journal for MockGroups {
         full.then_some(Backpressure { bytes: 0, error })
     }
 
-    fn submit_with(&self, batch: AppendBatch, ack: Ack, done: AppendDone) {
+    fn submit_batch(&self, batch: AppendBatch, ack: Ack, _: Option<OnDisk>, done: AppendDone) {
         match self.check_leader(batch.entity.shard(self.world.shards)) {
             Ok(()) => self.world.journal.submit_with(batch, ack, done),
             Err(error) => done(Err(error)),
@@ -341,11 +346,6 @@ impl Journal for MockGroups {
         }
     }
 
-    fn barrier(&self, shard: ShardId) -> BoxFuture<'static, Result<Position, JournalError>> {
-        let result = self.check_leader(shard).map(|()| Position::ZERO);
-        Box::pin(async { result })
-    }
-
     fn replay(&self, entity: &EntityId, range: ReplayRange) -> RecordChunks {
         // A node without a replica sees no events.
         if self.group(entity.shard(self.world.shards)).role == Role::Outside {
@@ -354,10 +354,44 @@ impl Journal for MockGroups {
         self.world.journal.replay(entity, range)
     }
 
-    fn head(&self, entity: &EntityId) -> BoxFuture<'static, Result<Head, JournalError>> {
+    fn head_from(&self, entity: &EntityId, _: Seq) -> Pending<Head> {
         if self.group(entity.shard(self.world.shards)).role == Role::Outside {
             return Box::pin(async { Ok(Head::default()) });
         }
         self.world.journal.head(entity)
+    }
+
+    // The other replicas keep running.
+    fn shutdown(&self) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::ready(()))
+    }
+}
+
+impl Consensus for MockGroups {
+    untimed_ownership!();
+
+    fn ownerships(&self) -> Ownerships {
+        self.world.journal.ownerships()
+    }
+
+    fn confirm(&self, shard: ShardId, _: Term) -> Pending<()> {
+        Box::pin(std::future::ready(self.check_leader(shard)))
+    }
+
+    fn is_confirmed(&self, _: ShardId, _: Term) -> bool {
+        false
+    }
+
+    fn has_replica(&self, shard: ShardId) -> bool {
+        self.world.journal.has_replica(shard)
+    }
+
+    fn on_all_voters(&self, shard: ShardId) -> Pending<()> {
+        self.world.journal.on_all_voters(shard)
+    }
+
+    fn barrier(&self, shard: ShardId) -> Pending<Position> {
+        let result = self.check_leader(shard).map(|()| Position::ZERO);
+        Box::pin(async { result })
     }
 }

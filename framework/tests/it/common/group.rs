@@ -6,8 +6,9 @@
 use std::collections::VecDeque;
 
 use duractor_journal::{
-    Ownership, Ownerships, Purger,
+    Consensus, OnDisk, Ownership, Ownerships, Parts, Pending,
     follow::{Filter, Pages},
+    forward_journal,
     transport::{Event, Receiver, SendError},
 };
 use futures_util::stream;
@@ -238,97 +239,41 @@ impl View {
     }
 }
 
-/// Implements the methods of [`Journal`] that are the same for every mock replica of the
-/// `MemoryJournal` that `self.memory()` returns.
-macro_rules! replica_methods {
+/// Implements the methods of [`Consensus`] for a mock whose ownership does not depend on time, and
+/// whose replicas lose nothing.
+macro_rules! untimed_ownership {
     () => {
-        fn limits(&self) -> Limits {
-            self.memory().limits()
+        fn has_lease(&self, _: ShardId) -> bool {
+            true
         }
 
-        fn shards(&self) -> u16 {
-            self.memory().shards()
+        fn overlap(&self, _: ShardId) -> Duration {
+            Duration::ZERO
         }
 
-        fn delete_to(
-            &self,
-            entity: &EntityId,
-            to: Seq,
-            epoch: Term,
-        ) -> BoxFuture<'static, Result<(), JournalError>> {
-            self.memory().delete_to(entity, to, epoch)
+        fn grace(&self, _: ShardId, _: Term) -> Duration {
+            Duration::ZERO
         }
 
-        fn deletions(&self, shard: ShardId) -> Deletions {
-            self.memory().deletions(shard)
-        }
+        fn enable_early_elections(&self) {}
 
-        fn entities(
-            &self,
-            shard: ShardId,
-            after: Option<&EntityId>,
-            max: usize,
-        ) -> BoxFuture<'static, Result<Vec<EntityId>, JournalError>> {
-            self.memory().entities(shard, after, max)
-        }
-
-        fn tail(&self, shard: ShardId, after: Position) -> RecordChunks {
-            self.memory().tail(shard, after)
-        }
-
-        // The other replicas keep running.
-        fn shutdown(&self) -> BoxFuture<'static, ()> {
-            Box::pin(std::future::ready(()))
+        fn monotonic_read(&self, _: &EntityId) -> Pending<()> {
+            Box::pin(std::future::ready(Ok(())))
         }
     };
 }
-pub(crate) use replica_methods;
-
-/// Implements `inner` and the required methods of [`Journal`] for a wrapper of the journal `self.0`.
-macro_rules! wrapper_methods {
-    () => {
-        $crate::common::group::replica_methods!();
-
-        fn inner(&self) -> Option<&dyn Journal> {
-            Some(&*self.0)
-        }
-
-        fn claim(&self, shard: ShardId) -> BoxFuture<'static, Result<Term, JournalError>> {
-            self.0.claim(shard)
-        }
-
-        fn submit_with(&self, batch: AppendBatch, ack: Ack, done: AppendDone) {
-            self.0.submit_with(batch, ack, done);
-        }
-
-        fn submit_all(&self, batches: Vec<AppendBatch>, done: AtomicAppendCallback) {
-            self.0.submit_all(batches, done);
-        }
-
-        fn replay(&self, entity: &EntityId, range: ReplayRange) -> RecordChunks {
-            self.0.replay(entity, range)
-        }
-
-        fn head(&self, entity: &EntityId) -> BoxFuture<'static, Result<Head, JournalError>> {
-            self.0.head(entity)
-        }
-    };
-}
-pub(crate) use wrapper_methods;
+pub(crate) use untimed_ownership;
 
 impl Journal for View {
-    replica_methods!();
+    forward_journal!(.group.memory => limits shard_map shortage delete replay head_from deletions
+        entities end);
 
-    fn inner(&self) -> Option<&dyn Journal> {
-        Some(self.memory())
+    // A view has no purger, because it cannot erase data from the other replicas.
+    fn parts(&self) -> Parts<'_> {
+        Parts::new(self)
     }
 
-    // A view cannot erase data from the other replicas.
-    fn purger(&self) -> Option<&dyn Purger> {
-        None
-    }
-
-    fn claim(&self, shard: ShardId) -> BoxFuture<'static, Result<Term, JournalError>> {
+    fn claim(&self, shard: ShardId) -> Pending<Term> {
         self.claims.fetch_add(1, SeqCst);
         let mut result = self.not_leader(shard);
         let left = &mut self.seen().claims_fail;
@@ -352,30 +297,43 @@ impl Journal for View {
         }
     }
 
-    fn submit_with(&self, batch: AppendBatch, _: Ack, done: AppendDone) {
+    fn submit_batch(&self, batch: AppendBatch, _: Ack, on_disk: Option<OnDisk>, done: AppendDone) {
         if let Some(done) = self.admit_write(batch.entity.shard(SHARDS), done) {
             self.group.memory.submit(batch, done);
         }
+        if let Some(on_disk) = on_disk {
+            on_disk();
+        }
     }
 
-    fn submit_early(
-        &self,
-        batch: AppendBatch,
-        on_disk: Box<dyn FnOnce() + Send>,
-        done: AppendDone,
-    ) {
-        self.submit(batch, done);
-        on_disk();
+    fn follow(&self, shard: ShardId, filter: Filter, after: Position) -> Pages {
+        if self.seen().stalled {
+            return stream::pending().boxed();
+        }
+        self.group.memory.follow(shard, filter, after)
     }
 
-    fn on_all_voters(&self, _: ShardId) -> BoxFuture<'static, Result<(), JournalError>> {
+    // The other replicas keep running.
+    fn shutdown(&self) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::ready(()))
+    }
+}
+
+impl Consensus for View {
+    untimed_ownership!();
+
+    fn barrier(&self, _: ShardId) -> Pending<Position> {
+        Box::pin(std::future::ready(Ok(Position::ZERO)))
+    }
+
+    fn on_all_voters(&self, _: ShardId) -> Pending<()> {
         match self.voter_is_down.load(SeqCst) {
             true => Box::pin(std::future::pending()),
             false => Box::pin(std::future::ready(Ok(()))),
         }
     }
 
-    fn confirm(&self, shard: ShardId, epoch: Term) -> BoxFuture<'static, Result<(), JournalError>> {
+    fn confirm(&self, shard: ShardId, epoch: Term) -> Pending<()> {
         self.confirms.fetch_add(1, SeqCst);
         let (group, me) = (self.group.clone(), self.me);
         let mut seen = self.seen();
@@ -422,28 +380,6 @@ impl Journal for View {
             Some((next, receiver))
         })
         .boxed()
-    }
-
-    fn replay(&self, entity: &EntityId, range: ReplayRange) -> RecordChunks {
-        self.group.memory.replay(entity, range)
-    }
-
-    fn head(&self, entity: &EntityId) -> BoxFuture<'static, Result<Head, JournalError>> {
-        self.group.memory.head(entity)
-    }
-
-    fn follow(&self, shard: ShardId, filter: Filter, after: Position) -> Pages {
-        if self.seen().stalled {
-            return stream::pending().boxed();
-        }
-        self.group.memory.follow(shard, filter, after)
-    }
-
-    fn barrier(&self, _: ShardId) -> BoxFuture<'static, Result<Position, JournalError>> {
-        match self.seen().stalled {
-            true => Box::pin(std::future::pending()),
-            false => Box::pin(std::future::ready(Ok(Position::ZERO))),
-        }
     }
 }
 

@@ -2,11 +2,13 @@
 
 use std::{future::poll_fn, pin::pin};
 
-use duractor_journal::follow::{Filter, Pages};
+use duractor_journal::{
+    follow::{Filter, Pages},
+    forward_journal,
+};
 use futures_util::stream;
 
 use super::*;
-use crate::common::group::wrapper_methods;
 
 const WRITES: usize = 40;
 
@@ -20,14 +22,9 @@ impl Storable for Flag {
 /// A node's view, which counts how often the readers of its log are polled.
 struct Counting(Arc<View>, Arc<AtomicUsize>);
 
-impl Counting {
-    fn memory(&self) -> &MemoryJournal {
-        &self.0.group.memory
-    }
-}
-
 impl Journal for Counting {
-    wrapper_methods!();
+    forward_journal!(.0 => parts limits shard_map claim shortage submit_batch submit_all delete
+        replay head_from deletions entities end shutdown);
 
     fn follow(&self, shard: ShardId, filter: Filter, after: Position) -> Pages {
         let (mut pages, polls) = (self.0.follow(shard, filter, after), self.1.clone());

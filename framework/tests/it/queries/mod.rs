@@ -5,7 +5,6 @@ mod cluster;
 mod cost;
 mod idle;
 mod past;
-mod wrapper;
 
 use duractor::{
     Schema,

@@ -111,7 +111,6 @@ impl<const IS_ENCRYPTED: bool> Subject for Stores<IS_ENCRYPTED> {
 
 impl<const IS_ENCRYPTED: bool> Provider for Stores<IS_ENCRYPTED> {
     const PERSISTS: bool = true;
-    const SKIPS: bool = true;
 
     async fn open(&self) -> Arc<dyn Journal> {
         *self.0.lock().unwrap() = SimulatedDatabase::new(1);

@@ -18,7 +18,7 @@ use crate::{
 };
 
 impl GroupLog {
-    /// See [`Journal::monotonic_read`](crate::Journal::monotonic_read).
+    /// See [`Consensus::monotonic_read`](crate::Consensus::monotonic_read).
     pub(crate) fn monotonic_read(
         self,
         entity: EntityId,

@@ -14,7 +14,7 @@ use crate::{
     },
 };
 
-/// Implements [`Journal::changes`](crate::Journal::changes). `set` must have been taken after
+/// Implements [`Archive::changes`](crate::Archive::changes). `set` must have been taken after
 /// `through` was applied. Call this on a thread that may block.
 pub(crate) fn changes(
     set: &FileSet,

@@ -23,7 +23,7 @@ const MAX_EVENTS: u64 = 16_384;
 /// The most entities of one kind that a sealed file remembers.
 const MAX_DELETING: usize = 1_024;
 
-/// Implements [`Journal::few_entities`](crate::Journal::few_entities), for the entries up to `end`.
+/// Implements [`Indexes::few_entities`](crate::Indexes::few_entities), for the entries up to `end`.
 /// Call this on a thread that may block.
 pub(crate) fn few_entities(
     files: &Arc<Files>,

@@ -164,14 +164,14 @@ impl Group {
             all.extend(records);
         }
         let count = all.len();
-        let mut tail = log.tail(ShardId(self.shard), Position::ZERO);
+        let mut tail = log.follow(ShardId(self.shard), Default::default(), Position::ZERO);
         let mut last = Position::ZERO;
         let mut found = 0;
         while found < count {
             let next = timeout(STEP_TIMEOUT, tail.next()).await;
             let next = next
                 .unwrap_or_else(|_| panic!("{what}: the tail returned {found} of {count} records"));
-            for record in next.expect("more").expect("readable") {
+            for record in next.expect("more").expect("readable").records {
                 assert!(
                     record.position > last || last == Position::ZERO,
                     "{what}: the tail is out of order"

@@ -4,6 +4,7 @@ mod alone;
 mod lineage;
 mod moved;
 mod operations;
+mod parts;
 mod split;
 mod startup;
 

@@ -94,7 +94,7 @@ impl Node {
         let mut replication = Replication::new(links.clone());
         replication.timing = config.timing();
         let journal = LogJournal::open_replicated(log, Env::production(), replication).await?;
-        duractor_journal::Journal::enable_early_elections(&*journal);
+        journal.enable_early_elections();
         let owner = Owner::new(journal.clone());
         Ok(Self { config, journal, owner, links })
     }

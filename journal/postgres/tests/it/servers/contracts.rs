@@ -28,7 +28,6 @@ impl Journals {
 
 impl Provider for Journals {
     const PERSISTS: bool = true;
-    const SKIPS: bool = true;
 
     async fn open(&self) -> Arc<dyn Journal> {
         self.1.fetch_add(1, Relaxed);

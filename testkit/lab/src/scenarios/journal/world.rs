@@ -191,7 +191,7 @@ impl World {
         replication.timing = self.plan.timing;
         let opening =
             LogJournal::open_replicated(self.plan.log.clone(), self.env(&sim), replication)
-                .inspect_ok(|log| Journal::enable_early_elections(&**log));
+                .inspect_ok(|log| log.enable_early_elections());
         let opened = timeout(Duration::from_secs(30), opening).await;
         {
             let mut state = node.lock();
