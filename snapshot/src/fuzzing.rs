@@ -1,7 +1,7 @@
 //! Fuzz targets for the code that reads stored values. Each accepts arbitrary bytes and must not
 //! panic.
 //!
-//! `duractor_testkit::fuzz` lists all fuzz targets.
+//! `duractor_lab::fuzz` lists all fuzz targets.
 
 use std::sync::LazyLock;
 
@@ -10,8 +10,10 @@ use duractor_journal::{
     disk::DiskFile,
     fuzzing::{contents_of, damage, file_of, keyring},
 };
+use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{
+    salvage::{survey, used},
     store_file::{PAGE_BYTES, RECORD_BYTES, RECORDS, StoreFile},
     value::{Compression, checksum, decode, encode, key, key_prefix, verify},
 };
@@ -66,4 +68,20 @@ pub fn store_file(edits: &[u8]) -> bool {
         assert!(page == [7; PAGE_BYTES] || page == [0; PAGE_BYTES], "a page has changed");
     }
     read == [7; PAGES * PAGE_BYTES]
+}
+
+/// Salvages a file in which the input is the root page of the snapshots, with a valid checksum.
+/// Returns whether no page was damaged.
+#[must_use]
+pub fn salvaged_page(data: &[u8]) -> bool {
+    let page =
+        |parts: &[&[u8]]| Vec::from_iter(parts.concat().into_iter().chain([0; 4096]).take(4096));
+    let checksum = |page: &[u8]| used(page).map_or(0, xxh3_128).to_le_bytes();
+    let root = page(&[data]);
+    // A leaf with one entry: a table of one value, whose root is page 1.
+    let entry = b"\x01\0\x01\0\x15\0\0\0\x37\0\0\0snapshots\x03\x01\0\0\0\0\0\0\0\x01";
+    let tables = page(&[entry, &1_u64.to_le_bytes(), &checksum(&root)]);
+    let header = page(&[&[0; 80], &checksum(&tables)]);
+    let (_, _, damaged) = survey(&*file_of([header, tables, root].concat()));
+    damaged.is_none()
 }

@@ -196,7 +196,7 @@ fn child(bytes: &[u8], number_at: usize, checksum_at: usize) -> Option<Child> {
 }
 
 /// Returns the part of a page that its checksum covers, up to the end of its last value or key.
-fn used(bytes: &[u8]) -> Option<&[u8]> {
+pub(crate) fn used(bytes: &[u8]) -> Option<&[u8]> {
     let count = usize::from(u16::from_le_bytes([bytes[2], bytes[3]]));
     let last_end = match bytes[0] {
         LEAF => 4 + 4 * (2 * count).checked_sub(1)?,

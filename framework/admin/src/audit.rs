@@ -97,7 +97,7 @@ pub fn verify(pages: &[AuditPage]) -> Result<Option<&AuditEntry>, ChainError> {
         if entry.hash != hash_of(entry) {
             return Err(ChainError::Changed { seq });
         }
-        if seq != after + 1 || entry.previous != previous {
+        if after.checked_add(1) != Some(seq) || entry.previous != previous {
             return Err(ChainError::Gap { seq, after });
         }
         last = Some(entry);
@@ -132,7 +132,7 @@ pub fn read_directory(dir: &Path, keyring: Option<&Keyring>) -> io::Result<Audit
 }
 
 /// Hashes the JSON array of an entry's other fields.
-fn hash_of(entry: &AuditEntry) -> String {
+pub(crate) fn hash_of(entry: &AuditEntry) -> String {
     let AuditEntry {
         seq,
         at_ms,

@@ -33,6 +33,8 @@ mod dashboard;
 mod disk;
 mod error;
 mod fsync_probe;
+#[doc(hidden)]
+pub mod fuzzing;
 pub mod http;
 mod logged;
 mod logging;

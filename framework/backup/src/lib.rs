@@ -43,6 +43,8 @@ mod configured;
 mod copy;
 mod error;
 mod format;
+#[doc(hidden)]
+pub mod fuzzing;
 mod location;
 mod mixed;
 #[cfg(feature = "planted")]
@@ -54,14 +56,6 @@ pub mod store;
 mod tier;
 mod verify;
 pub mod witness;
-
-/// The entry points of the fuzz targets.
-#[doc(hidden)]
-pub mod fuzzing {
-    pub use crate::format::{
-        data::fuzz as data, envelope::fuzz as envelope, fragment::fuzz as fragment,
-    };
-}
 
 pub use archive::{Backup, BackupStatus, FullProgress, confirm_move};
 pub use catalog::{Catalog, FullBackup, RestoreRange};

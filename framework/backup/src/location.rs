@@ -280,12 +280,7 @@ impl Location {
     pub(crate) async fn read_manifest(&self, number: u64) -> Result<Manifest, BackupError> {
         let name = names::manifest(number);
         let manifest: Manifest = self.read_json(&name).await?;
-        let shards = manifest.positions().len();
-        let counts = manifest
-            .map
-            .as_ref()
-            .map_or(shards..=shards, |map| map.initial().into()..=map.count().into());
-        if shards == 0 || manifest.points.iter().any(|it| !counts.contains(&it.positions.len())) {
+        if !manifest.has_valid_points() {
             return Err(BackupError::damaged(&name, "its restore points are malformed"));
         }
         Ok(manifest)

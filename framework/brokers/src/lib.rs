@@ -7,11 +7,14 @@
 //!
 //! Both features are off by default.
 
+#[doc(hidden)]
+pub mod fuzzing;
 #[cfg(feature = "kafka")]
 mod kafka;
 #[cfg(feature = "nats")]
 mod nats;
 mod settings;
+mod subject;
 
 #[cfg(feature = "nats")]
 pub use async_nats;

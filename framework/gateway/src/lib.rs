@@ -19,6 +19,8 @@
 mod access;
 mod backend;
 mod endpoint;
+#[doc(hidden)]
+pub mod fuzzing;
 mod gateway;
 mod idempotency;
 mod integers;

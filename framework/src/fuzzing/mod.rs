@@ -3,7 +3,7 @@
 //! Each function accepts arbitrary bytes and must not panic. If the bytes decode, the value must
 //! survive a round trip unchanged.
 //!
-//! `duractor_testkit::fuzz` lists these functions and contains their drivers.
+//! `duractor_lab::fuzz` lists these functions and contains their drivers.
 
 mod text;
 mod values;
@@ -12,8 +12,11 @@ use std::fmt::Debug;
 
 use self::values::command;
 pub use self::{
-    text::{consistency_token, event_cursor, import_file, scan_cursor, stamp, trace_context},
-    values::{json_payload, nested_value, store_command, store_event},
+    text::{
+        consistency_token, event_cursor, import_file, mirror_file, parses, scan_cursor, schedule,
+        stamp, trace_context, witness_record,
+    },
+    values::{call_result, json_command, json_payload, nested_value, store_command, store_event},
 };
 use crate::{
     Event,
@@ -30,6 +33,7 @@ use crate::{
         },
     },
     net::link::fuzzing,
+    services::workflow::record::Record,
 };
 
 /// Fuzzes a peer's link handshake.
@@ -82,11 +86,12 @@ pub fn transaction_step(data: &[u8]) {
     };
 }
 
-/// Fuzzes the framework's own events, both in entity streams and in the cluster state. The first
+/// Fuzzes the framework's own events in entity streams, the cluster state and workflows. The first
 /// byte selects the event.
 pub fn framework_event(data: &[u8]) {
     events::<Reserved>(data);
     events::<ClusterEvent>(data);
+    events::<Record>(data);
 }
 
 /// Fuzzes the event type `E`. The first byte selects the name, and the second the version.

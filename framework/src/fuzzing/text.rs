@@ -1,18 +1,29 @@
-//! Fuzz targets for text from users. Each returns whether its input was valid.
+//! Fuzz targets for text from users and in files. Each returns whether its input was valid.
 
 use std::{fmt::Debug, str::FromStr};
 
 use duractor_journal::{NewEvent, Timestamp};
 
 use crate::{
+    cluster::{
+        data_dir::{
+            files::{parse_format, sum_of},
+            mirror_file::MirrorFile,
+        },
+        model::witness::Record,
+    },
     entity::{
         multi_site::stamp::{Clock, Stamp},
         trace::TraceContext,
     },
-    services::{export, inspect::Cursor, projection::ConsistencyToken, query::cursor::EventCursor},
+    services::{
+        export, inspect::Cursor, projection::ConsistencyToken, query::cursor::EventCursor, schedule,
+    },
 };
 
-fn parses<T: FromStr + ToString + PartialEq + Debug>(data: &[u8]) -> bool {
+/// Fuzzes a type that is written as text.
+#[must_use]
+pub fn parses<T: FromStr + ToString + PartialEq + Debug>(data: &[u8]) -> bool {
     let Ok(value) = String::from_utf8_lossy(data).parse::<T>() else { return false };
     assert_eq!(value.to_string().parse().ok(), Some(value));
     true
@@ -70,4 +81,28 @@ pub fn stamp(data: &[u8]) -> bool {
 #[must_use]
 pub fn import_file(data: &[u8]) -> bool {
     export::fuzzing::file(data)
+}
+
+/// Fuzzes a cron expression, which may name a time zone.
+#[must_use]
+pub fn schedule(data: &[u8]) -> bool {
+    str::from_utf8(data).is_ok_and(schedule::fuzzing::expression)
+}
+
+/// Fuzzes a file of the data directory, as it is and with a valid checksum.
+#[must_use]
+pub fn mirror_file(data: &[u8]) -> bool {
+    let read = |line: &str| parse_format(format!("{line}\n{}", sum_of(line)).as_bytes(), 1);
+    drop(parse_format::<MirrorFile>(data, 1));
+    let Ok::<MirrorFile, _>(file) = read(&String::from_utf8_lossy(data)) else { return false };
+    assert_eq!(read(&serde_json::to_string(&file).expect("encodes")), Ok(file));
+    true
+}
+
+/// Fuzzes the record of a witness.
+#[must_use]
+pub fn witness_record(data: &[u8]) -> bool {
+    let Ok(record) = Record::decode(data) else { return false };
+    assert_eq!(Record::decode(&record.encode()), Ok(record));
+    true
 }

@@ -7,13 +7,17 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use crate::{
+    Command,
     codec::{
-        Shape,
-        command::{Command, decode_reply, encode_reply},
+        JsonForm, Shape,
+        command::{decode_reply, encode_reply},
         event::Event,
         nesting::{TOO_DEEP, with_max_depth},
-        read_state, write_state,
+        read_state,
+        shape::parse::Unknown,
+        write_state,
     },
+    entity::{activity_result::Resumed, answer::Answered},
     services::store::{
         Storable, StoreEvent,
         commands::{Get, PutChunk, Sweep, Write},
@@ -96,6 +100,31 @@ pub fn store_command(data: &[u8]) -> bool {
         Some((3, payload)) => command::<Sweep>(payload),
         _ => false,
     }
+}
+
+#[derive(Debug, PartialEq, Command)]
+#[command(name = "place", reply = u8, version = 2)]
+struct Place {
+    items: Vec<(String, u32)>,
+    #[command(since = 2)]
+    cents: u64,
+}
+
+/// Fuzzes a command in JSON, both as the gateway reads it and as the source of a broker does.
+#[must_use]
+pub fn json_command(data: &[u8]) -> bool {
+    static FORM: LazyLock<Option<JsonForm>> = LazyLock::new(JsonForm::of_command::<Place>);
+    let form = FORM.as_ref().expect("the command has a shape");
+    let lenient = form.parse_with::<Place>(data, 32, Unknown::Ignored).ok();
+    let Ok(strict) = form.parse_command(data, 32) else { return false };
+    assert_eq!(lenient, Some(strict));
+    true
+}
+
+/// Fuzzes the commands that bring an entity the result of an activity or of another entity.
+#[must_use]
+pub fn call_result(data: &[u8]) -> bool {
+    command::<Resumed<Place, Place>>(data) | command::<Answered<Place, Place>>(data)
 }
 
 /// Decodes the bytes both as a command and as its reply.

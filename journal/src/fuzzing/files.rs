@@ -1,8 +1,14 @@
-//! Log files whose frames are arbitrary bytes.
+//! Log files whose frames are arbitrary bytes, and the names of files.
 
-use crate::log::format::{
-    frame::{bound_crc, claimed},
-    layout::{FILE_HEADER_BYTES, FileHeader, FileKind, sealed_name, segment_name},
+use crate::log::{
+    format::{
+        frame::{bound_crc, claimed},
+        layout::{
+            FILE_HEADER_BYTES, FileHeader, FileKind, FileName, parse_name, sealed_name,
+            segment_name,
+        },
+    },
+    segment::tier::record::parse_claim,
 };
 
 /// The number of shards in the log.
@@ -28,6 +34,19 @@ pub fn segment(data: &[u8]) -> Files {
 #[must_use]
 pub fn sealed(data: &[u8]) -> Files {
     vec![meta(), (sealed_name(1, 1, 1), file(FileKind::Sealed, 1, data))]
+}
+
+/// Parses the name of a log file or of a claim on tiered objects. Returns whether it is either.
+#[must_use]
+pub fn file_name(data: &[u8]) -> bool {
+    let name = String::from_utf8_lossy(data);
+    let written = match parse_name(&name) {
+        FileName::Segment(id) => segment_name(id),
+        FileName::Sealed { first, last, generation } => sealed_name(first, last, generation),
+        FileName::Temporary | FileName::Other => return parse_claim(&name).is_some(),
+    };
+    assert_eq!(parse_name(&written), parse_name(&name));
+    true
 }
 
 fn header(kind: FileKind, (first, last): (u64, u64), generation: u32) -> FileHeader {

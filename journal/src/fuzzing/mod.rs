@@ -3,18 +3,21 @@
 //! Each function accepts arbitrary bytes and must not panic. If the bytes decode, the value must
 //! survive an encode/decode round trip.
 //!
-//! `duractor_testkit::fuzz` lists all of these functions and contains their drivers.
+//! `duractor_lab::fuzz` lists all of these functions and contains their drivers.
 
 mod files;
 mod messages;
 mod payloads;
 mod protected;
 
-pub use files::{Files, SHARDS, sealed, segment};
+pub use files::{Files, SHARDS, file_name, sealed, segment};
 pub use messages::{checkpoint_chunk, group_message};
 pub use payloads::log_payload;
 pub use protected::{
     contents_of, damage, file_of, key_envelope, key_file, keyring, packed_block, packed_file,
 };
 
-pub use crate::log::segment::tier::{objects::fuzz as tier_streams, record::fuzz as tier_record};
+pub use crate::log::{
+    format::origin::fuzz as origin_file,
+    segment::tier::{objects::fuzz as tier_streams, record::fuzz as tier_record},
+};

@@ -20,13 +20,14 @@ use crate::{
             progress::Progress,
             splits::{put_map, read_map},
         },
+        read::requests::read_row,
         segment::{
             event_index::stored::{
                 decode_postings, decode_root, decode_table, encode_postings, encode_root,
-                encode_table,
+                encode_table, rows,
             },
             footer::{
-                Trailer, decode_entity, decode_order, decode_order_top, decode_shards,
+                Trailer, decode_entity, decode_order, decode_order_top, decode_page, decode_shards,
                 encode_entity, encode_order, encode_order_top, encode_shards,
             },
             request_index,
@@ -96,6 +97,7 @@ pub(super) fn read(kind: Kind, payload: &[u8]) {
             round_trip(payload, request_index::decode_tables, |it| {
                 request_index::encode_tables(it)
             });
+            drop((decode_page(payload), rows(payload, read_row)));
             let decode = |payload: &[u8]| decode_postings(payload, &(0..=u64::MAX));
             round_trip(payload, decode, |postings| encode_postings(postings));
         }

@@ -84,7 +84,7 @@ impl Users {
         Ok(users)
     }
 
-    fn add_file(&mut self, text: &str) -> Result<(), String> {
+    pub(crate) fn add_file(&mut self, text: &str) -> Result<(), String> {
         // The parser's own message quotes the line, which may contain a token.
         let file: File = toml::from_str(text).map_err(|error| {
             let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();

@@ -214,7 +214,7 @@ async fn read_within(
 }
 
 /// Returns a body's validated reason, and its other fields as JSON text.
-fn split_reason(body: &[u8]) -> Result<(String, String), ApiError> {
+pub(crate) fn split_reason(body: &[u8]) -> Result<(String, String), ApiError> {
     let mut fields: Map<String, Value> = parse(body)?;
     let is_valid = |reason: &str| {
         let is_blank = !reason.is_empty() && reason.trim().is_empty();

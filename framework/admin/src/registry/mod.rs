@@ -29,7 +29,7 @@ use utoipa::{
 use utoipa_axum::{PathItemExt, router::OpenApiRouter};
 
 use self::guard::Reach;
-pub(crate) use self::guard::{admit, observed};
+pub(crate) use self::guard::{admit, observed, split_reason};
 use crate::{
     access::{Access, scope},
     api::{ErrorBody, ErrorCode},

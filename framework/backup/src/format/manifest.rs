@@ -185,6 +185,16 @@ impl Head {
 }
 
 impl Manifest {
+    /// Returns whether there is a restore point, and each has a position for every shard.
+    pub(crate) fn has_valid_points(&self) -> bool {
+        let shards = self.positions().len();
+        let counts = self
+            .map
+            .as_ref()
+            .map_or(shards..=shards, |map| map.initial().into()..=map.count().into());
+        shards > 0 && self.points.iter().all(|it| counts.contains(&it.positions.len()))
+    }
+
     /// Returns the receipt, or else one that any record of the writer's session satisfies.
     pub(crate) fn receipt_or_session(&self) -> Receipt {
         self.receipt.unwrap_or(Receipt { session: self.writer.session, seq: Seq::ZERO })
@@ -220,7 +230,7 @@ impl Manifest {
             Some(range) => range.last.manifest.min(end.saturating_sub(1)),
             None => full.after,
         };
-        full.after + 1..=last
+        full.after.saturating_add(1)..=last
     }
 
     /// Removes the points that a full backup cannot restore after a loss: those after `intact`, or

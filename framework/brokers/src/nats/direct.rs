@@ -12,10 +12,8 @@ use duractor::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{
-    connection::{Connection, unavailable},
-    subject,
-};
+use super::connection::{Connection, unavailable};
+use crate::subject;
 
 #[derive(Serialize)]
 struct Request {
@@ -56,16 +54,10 @@ pub(super) async fn get(
     let is_odd = |it: char| it.is_whitespace() || it == char::REPLACEMENT_CHARACTER;
     let mut is_unparsable = message.subject.contains(is_odd);
     let headers = decode(message.headers.as_deref().unwrap_or_default())?;
-    // The first line has the protocol's version.
-    for line in headers.split(|it| *it == b'\n').skip(1).map(<[u8]>::trim_ascii) {
-        let header = line
-            .iter()
-            .position(|it| *it == b':')
-            .and_then(|at| Some((str::from_utf8(&line[..at]).ok()?, line[at + 1..].trim_ascii())));
-        is_unparsable |= !line.is_empty()
-            && header.is_none_or(|(name, value)| {
-                name.parse::<async_nats::HeaderName>().is_err() || str::from_utf8(value).is_err()
-            });
+    for header in subject::headers(&headers) {
+        is_unparsable |= header.is_none_or(|(name, value)| {
+            name.parse::<async_nats::HeaderName>().is_err() || str::from_utf8(value).is_err()
+        });
         record.headers.extend(header.map(|it| (it.0.to_owned(), Bytes::copy_from_slice(it.1))));
     }
     Ok(Some(Found { record, is_unparsable }))

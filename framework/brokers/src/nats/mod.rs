@@ -6,7 +6,6 @@ mod consumer;
 mod direct;
 mod reader;
 mod streams;
-mod subject;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -30,7 +29,7 @@ use self::{
     reader::Reader,
     streams::Streams,
 };
-use crate::settings::SettingError;
+use crate::{settings::SettingError, subject};
 
 /// The most messages that one call publishes at a time.
 const IN_FLIGHT: usize = 256;

@@ -50,7 +50,7 @@ pub fn parse_format<T: DeserializeOwned>(bytes: &[u8], known: u32) -> Result<T, 
     }
 }
 
-fn sum_of(line: &str) -> String {
+pub(crate) fn sum_of(line: &str) -> String {
     format!("crc32c {:08x}\n", crc32c::crc32c(line.as_bytes()))
 }
 

@@ -14,6 +14,8 @@
 //! | `zone` | time zones |
 
 mod calendar;
+#[cfg(feature = "fuzzing")]
+pub(crate) mod fuzzing;
 mod pattern;
 mod progress;
 mod record;

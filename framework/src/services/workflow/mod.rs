@@ -29,7 +29,7 @@ mod operator;
 mod options;
 mod owned;
 mod policy;
-mod record;
+pub(crate) mod record;
 mod replay;
 mod requests;
 mod result;

@@ -189,6 +189,16 @@ impl Directory for OriginFile {
     }
 }
 
+/// Decodes the file without its checksum, and checks that the result survives a round trip.
+#[cfg(feature = "fuzzing")]
+#[must_use]
+pub fn fuzz(body: &[u8]) -> bool {
+    let file = [body, &crc32c::crc32c(body).to_le_bytes()].concat();
+    let Some(record) = Record::decode(&file) else { return false };
+    assert_eq!(record.encode().ok().and_then(|it| Record::decode(&it)), Some(record));
+    true
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -146,7 +146,7 @@ fn candidates(
     Ok(Some(seqs))
 }
 
-fn read_row(reader: &mut Reader<'_>) -> Option<(u32, Seq)> {
+pub(crate) fn read_row(reader: &mut Reader<'_>) -> Option<(u32, Seq)> {
     let low = [reader.byte()?, reader.byte()?, reader.byte()?, reader.byte()?];
     Some((u32::from_le_bytes(low), Seq(reader.varint()?)))
 }

@@ -10,7 +10,7 @@ use duractor::{
 
 /// Fuzzes node configuration. The input is TOML, optionally followed by a `---` line and
 /// environment variables as `NAME=value`.
-pub fn configuration(data: &[u8]) {
+pub(super) fn configuration(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     if let Ok(version) = text.parse::<Version>() {
         assert_eq!(version.to_string().parse(), Ok(version));
@@ -25,7 +25,7 @@ pub fn configuration(data: &[u8]) {
 
 /// Fuzzes the decoding of a stored application event of any version. The first byte selects the
 /// event and the second the version.
-pub fn stored_event(data: &[u8]) {
+pub(super) fn stored_event(data: &[u8]) {
     events::<OrderEvent>(data);
 }
 

@@ -12,18 +12,18 @@ use duractor_journal::{
 use duractor_testkit::{SimEnv, run_sim};
 
 /// Fuzzes a log segment. The input is its frames.
-pub fn log_segment(data: &[u8]) {
+pub(super) fn log_segment(data: &[u8]) {
     run_sim(1, async |sim| recover(&sim, fuzzing::segment(data)).await);
 }
 
 /// Fuzzes a sealed log file. The input is its frames.
-pub fn sealed_file(data: &[u8]) {
+pub(super) fn sealed_file(data: &[u8]) {
     run_sim(1, async |sim| recover(&sim, fuzzing::sealed(data)).await);
 }
 
 /// Fuzzes a single-chunk checkpoint as received from another node. The input is the bytes after its
 /// checksum.
-pub fn checkpoint(data: &[u8]) {
+pub(super) fn checkpoint(data: &[u8]) {
     let Some((chunk, shard, cut)) = fuzzing::checkpoint_chunk(data) else { return };
     if shard.0 < SHARDS {
         run_sim(1, async |sim| install(&sim, &chunk, shard, cut).await);

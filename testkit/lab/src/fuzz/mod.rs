@@ -5,33 +5,29 @@
 //! that decodes must survive an encoding round trip.
 //!
 //! `tests/fuzz.rs` calls the targets with the files in `fuzz/corpus` and with mutations of them.
-//! The package in `fuzz` exposes the same functions to `cargo fuzz`.
+//! `fuzz/all.sh` runs the same targets with libFuzzer.
 
 mod application;
 mod groups;
 mod log;
 mod target;
 
-use duractor::fuzzing as framework;
-use duractor_journal::fuzzing as journal;
-use duractor_snapshot::fuzzing as snapshot;
-
-use self::target::{LOG, SERDE, SMALL};
-pub use self::{
-    application::{configuration, stored_event},
-    groups::{
-        Decoder, GROUPS, backup_object, database_value, protected_file, site_message, text_token,
-        user_value,
-    },
-    log::{checkpoint, log_segment, sealed_file},
-    target::Target,
-};
-pub use framework::{
+use duractor::fuzzing::{
     cluster_message, entity_image, framework_event, leader_message, link_certificate,
     link_handshake, link_records, routed_command, snapshot_message, stored_shape, transaction_step,
 };
-pub use journal::{group_message, log_payload};
-pub use snapshot::snapshot_value;
+use duractor_journal::fuzzing::{group_message, log_payload};
+use duractor_snapshot::fuzzing::snapshot_value;
+
+use self::{
+    application::{configuration, stored_event},
+    log::{checkpoint, log_segment, sealed_file},
+    target::{LOG, SERDE, SMALL},
+};
+pub use self::{
+    groups::{Decoder, GROUPS},
+    target::Target,
+};
 
 /// Returns all fuzz targets.
 pub fn targets() -> impl Iterator<Item = Target> {

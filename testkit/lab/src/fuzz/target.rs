@@ -3,8 +3,7 @@
 /// A fuzz target.
 #[derive(Debug, Clone, Copy)]
 pub struct Target {
-    /// Name of the decoded format, which is also the name of its corpus and its file in
-    /// `testkit/lab/fuzz`.
+    /// Name of the decoded format, which is also the name of its corpus.
     pub name: &'static str,
     /// Decodes the input.
     pub read: fn(&[u8]),

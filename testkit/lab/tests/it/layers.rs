@@ -26,9 +26,6 @@ const LOG: &[&str] = &["format", "segment", "read", "state", "write"];
 const TESTKIT: &[&str] =
     &["simulator", "linear", "recorded", "entity", "projection", "sim", "process", "stage"];
 
-/// The package that is not part of the workspace.
-const FUZZ: &str = "testkit/lab/fuzz";
-
 /// The segments of a path, starting below the crate root.
 type ItemPath = Vec<String>;
 
@@ -149,7 +146,7 @@ fn find_crates(directory: &Path) -> Vec<PathBuf> {
     }
     for child in subdirectories(directory) {
         let name = child.file_name().unwrap().to_string_lossy();
-        if !name.starts_with('.') && name != "target" && child != Path::new(FUZZ) {
+        if !name.starts_with('.') && name != "target" {
             found.extend(find_crates(&child));
         }
     }

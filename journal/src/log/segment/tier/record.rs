@@ -33,7 +33,7 @@ pub(super) struct Record {
 }
 
 /// Returns the process and the number in the name of a claim.
-pub(super) fn parse_claim(name: &str) -> Option<(u64, u64)> {
+pub(crate) fn parse_claim(name: &str) -> Option<(u64, u64)> {
     let (process, number) = name.rsplit_once('/')?.1.split_once('-')?;
     // A directory store may list an unfinished write as `NAME#N`.
     Some((u64::from_str_radix(process, 16).ok()?, number.split('#').next()?.parse().ok()?))
