@@ -15,7 +15,7 @@ use duractor_journal::{
     tier::Tier,
 };
 use futures_util::{
-    FutureExt, StreamExt, TryFutureExt, TryStreamExt,
+    FutureExt, StreamExt, TryFutureExt,
     future::{self, BoxFuture},
     stream,
 };

@@ -402,7 +402,9 @@ impl Journal for Session {
         let head = self.head_now(&entity);
         match self.store.bug {
             Bug::DeleteForgotten if to == head.last_seq => return Box::pin(ready(Ok(()))),
-            Bug::DeleteBeyondEndSticks if to > head.last_seq => to = Seq::ZERO,
+            Bug::DeleteBeyondEndSticks if to > head.last_seq && past_end == PastEnd::Stop => {
+                to = Seq::ZERO;
+            }
             Bug::DeleteIgnoresEpoch => epoch = Term(u64::MAX),
             _ => {}
         }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use duractor::{
-    AskError, Command, EntityRef, EventSourced, Handle, Journal, Node, NodeBuilder, Seq,
+    AskError, Command, EntityRef, EventSourced, Handle, Node, NodeBuilder, Seq,
     entities::Ask,
     testing::{is_active, register_shared},
 };

@@ -4,7 +4,7 @@
 //! [`LogJournal`] is the production implementation. To store the data in a database, implement the
 //! traits in [`backend`](crate::config::backend) instead.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, ops::Deref};
 
 use duractor_journal::{
     EntityId, GroupStatus, Journal, JournalError, LogJournal, Member, ShardId, ShardMap, Term,
@@ -115,6 +115,15 @@ pub trait Groups: Journal {
     /// See [`LogJournal::adopt_shard_map`].
     fn adopt_shard_map(&self, map: ShardMap) -> BoxFuture<'_, Result<(), JournalError>> {
         Box::pin(std::future::ready(Err(cannot_split(ShardId(map.count() - 1)))))
+    }
+}
+
+/// Gives callers the methods of `dyn Journal`.
+impl Deref for dyn Groups {
+    type Target = dyn Journal;
+
+    fn deref(&self) -> &dyn Journal {
+        self
     }
 }
 

@@ -34,7 +34,6 @@ use crate::{
     env::Env,
     error::JournalError,
     id::{ShardId, Term},
-    journal::Journal,
     log::{
         LogConfig, LogUsage, format::frame::Kind, group_log::Outcome, node_log::NodeLog,
         purge::LogPurger,

@@ -94,7 +94,7 @@ impl Journal for Planted {
             },
         }
         fn shard_map() -> SharedShardMap {
-            MapHasOneShard => SharedShardMap::new(1),
+            MapLacksShards => SharedShardMap::new(2),
         }
         fn shortage(shard: ShardId) -> Option<Backpressure> {
             AlwaysBusy => {
@@ -350,7 +350,8 @@ catches! {
     requests_are_found: SearchMissesRequest;
     every_ack_level_commits: EarlySubmitHasNoResult;
     storage_id_identifies_the_data: StorageIdIsConstant;
-    the_owner_may_read_and_write: MapHasOneShard OwnershipOmitsShard BarrierIsAhead NoMonotonicRead
+    unknown_shard_is_rejected: MapLacksShards;
+    the_owner_may_read_and_write: OwnershipOmitsShard BarrierIsAhead NoMonotonicRead
         VotersNeverAnswer NoReplica NoLease AlwaysBusy StopsAtOnce;
     a_stale_epoch_is_not_confirmed: ConfirmIgnoresEpoch AlwaysConfirmed;
     the_previous_owner_gives_way: EndlessOverlap GraceForAnyEpoch EarlyElectionsStopWrites;
