@@ -102,13 +102,17 @@ pub struct Limits {
     pub max_batch_bytes: usize,
 }
 
+impl Limits {
+    pub(crate) const DEFAULT: Self = Self {
+        max_payload_bytes: 1024 * 1024,
+        max_batch_events: 4096,
+        max_batch_bytes: 16 * 1024 * 1024,
+    };
+}
+
 impl Default for Limits {
     fn default() -> Self {
-        Self {
-            max_payload_bytes: 1024 * 1024,
-            max_batch_events: 4096,
-            max_batch_bytes: 16 * 1024 * 1024,
-        }
+        Self::DEFAULT
     }
 }
 

@@ -45,16 +45,20 @@ pub struct TierConfig {
     pub detect_clones: bool,
 }
 
+impl TierConfig {
+    pub(crate) const DEFAULT: Self = Self {
+        url: String::new(),
+        local_bytes: 16 << 30,
+        after_ms: 0,
+        cache_bytes: 256 << 20,
+        keep_ms: 7 * 86_400_000,
+        detect_clones: true,
+    };
+}
+
 impl Default for TierConfig {
     fn default() -> Self {
-        Self {
-            url: String::new(),
-            local_bytes: 16 << 30,
-            after_ms: 0,
-            cache_bytes: 256 << 20,
-            keep_ms: 7 * 86_400_000,
-            detect_clones: true,
-        }
+        Self::DEFAULT
     }
 }
 

@@ -3,8 +3,9 @@
 use std::{fmt, path::PathBuf};
 
 use serde::Deserialize;
+use serde_json::Value;
 
-use super::defaults::section_with_defaults;
+use super::declare::{Field, section};
 
 /// Text that is never printed or serialized.
 #[derive(Clone, Default, PartialEq, Eq, Deserialize)]
@@ -31,57 +32,54 @@ impl<T: Into<String>> From<T> for Secret {
     }
 }
 
+impl Field for Secret {
+    fn value(&self) -> serde_json::Result<Value> {
+        self.0.value()
+    }
+}
+
 impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("<secret>")
     }
 }
 
-section_with_defaults! {
+section! {
     /// Settings of the admin API. An empty text or path means that the setting is not used.
-    AdminSection {
-        /// The address of the admin server, as `HOST:PORT`.
-        pub listen: String,
+    #[non_exhaustive]
+    #[serde(default)]
+    AdminSection = "admin" {
+        /// Address of the admin API, the dashboard and the metrics. This is a `HOST:PORT`.
+        listen: String => Address,
         /// A bearer token with all rights.
         #[serde(skip_serializing)]
-        pub token: Secret,
-        /// A TOML file with users and their roles.
-        pub users_file: PathBuf,
-        /// The admin server's certificate.
-        pub tls_cert: PathBuf,
-        /// The admin server's private key.
-        pub tls_key: PathBuf,
-        /// The CA that signs the certificates of users.
-        pub client_ca: PathBuf,
-        /// Whether the port may be open beyond loopback without TLS, because a proxy or the network
-        /// protects the tokens.
-        pub allow_plaintext: bool = false,
-        /// Whether `/metrics` is served without credentials.
-        pub open_metrics: bool = false,
-        /// The maximum size of a request body in bytes.
-        pub max_body_bytes: usize = 64 << 10,
-        /// The maximum number of items in one response.
-        pub max_page: usize = 1000,
-        /// The maximum requests per second for each user.
-        pub requests_per_s: u32 = 200,
-        /// The URL to which cluster events are posted. Such URLs often contain a secret.
+        token: Secret => Token,
+        /// TOML file with the users of the admin API and their roles.
+        users_file: PathBuf => Path,
+        /// PEM file with the admin server's certificate; enables TLS.
+        tls_cert: PathBuf => Path,
+        /// PEM file with the admin server's private key.
+        tls_key: PathBuf => Path,
+        /// PEM file with the CA of the admin users' certificates.
+        client_ca: PathBuf => Path,
+        /// Listen beyond loopback without TLS, as behind a proxy.
+        allow_plaintext: bool = false => Switch,
+        /// Serve /metrics without credentials.
+        open_metrics: bool = false => Switch,
+        /// Maximum size of a request body in bytes.
+        max_body_bytes: usize = 64 << 10 => Number(1 << 10, 16 << 20),
+        /// Maximum number of items in one response.
+        max_page: usize = 1000 => Number(1, 10_000),
+        /// Maximum requests per second for each user of the admin API.
+        requests_per_s: u32 = 200 => Number(1, 1_000_000),
+        /// URL to which cluster events are posted. Such URLs often contain a secret.
         #[serde(skip_serializing)]
-        pub webhook_url: Secret,
-        /// The bearer token to send to the webhook.
+        webhook_url: Secret => Url,
+        /// Bearer token to send to the webhook.
         #[serde(skip_serializing)]
-        pub webhook_token: Secret,
-        /// The size in bytes beyond which the audit log's oldest files are removed. The default
-        /// is high enough to keep every entry.
-        pub audit_bytes: u64 = 1 << 40,
-    }
-}
-
-impl AdminSection {
-    pub(super) fn secrets(&self) -> [(&'static str, &Secret); 3] {
-        [
-            ("token", &self.token),
-            ("webhook_url", &self.webhook_url),
-            ("webhook_token", &self.webhook_token),
-        ]
+        webhook_token: Secret => Token,
+        /// Size limit of the audit log. Beyond this, its oldest files are removed. The default is
+        /// high enough to keep every entry.
+        audit_bytes: u64 = 1 << 40 => Number(16 << 10, 1 << 40),
     }
 }

@@ -1,36 +1,41 @@
 //! Settings of continuous backup, which the `duractor-backup` crate runs.
 
-use super::defaults::section_with_defaults;
+use super::declare::section;
 
-section_with_defaults! {
+section! {
     /// Settings of continuous backup.
-    BackupSection {
-        /// The backup location, such as `s3://bucket/prefix`. Backup is off if this is empty.
-        pub url: String,
-        /// The time between two restore points.
-        pub interval_ms: u64 = 1000,
-        /// The time between two full backups. With 0, only the first one is automatic.
-        pub full_interval_ms: u64 = 86_400_000,
+    #[non_exhaustive]
+    #[serde(default)]
+    BackupSection = "backup" {
+        /// Where backups are written; enables continuous backup. An example is
+        /// `s3://bucket/prefix`.
+        url: String => Location,
+        /// Time between two restore points.
+        interval_ms: u64 = 1000 => Number(50, 3_600_000),
+        /// Time between two full backups; 0 for only the first.
+        full_interval_ms: u64 = 86_400_000 => Number(0, 31_536_000_000),
         /// How far back restore points are kept.
-        pub keep_ms: u64 = 7 * 86_400_000,
-        /// How many of the newest full backups are kept regardless of their age.
-        pub keep_count: usize = 2,
-        /// The rate limit for reading data to back up, across the cluster. 0 means unlimited.
-        pub bytes_per_s: u64 = 128 << 20,
-        /// Whether a cluster that is about to form with no data restores the newest point first.
-        pub restore_if_empty: bool = false,
-        /// Whether that restore pauses deliveries and reminders even if it continues a deployment.
-        pub restore_paused: bool = false,
-        /// The pause between two passes that read all backups back.
-        pub read_back_interval_ms: u64 = 3_600_000,
-        /// How many objects such a pass reads each minute. 0 means unlimited.
-        pub read_back_per_min: u64 = 15,
-        /// Whether a copied data directory needs an operator's confirmation to continue the backups.
-        /// Turn this off on a file system that changes its inode numbers with each mount.
-        pub detect_copies: bool = true,
-        /// Whether a node begins without data only once the location has confirmed that it has no
-        /// backup.
-        pub check_if_empty: bool = true,
+        keep_ms: u64 = 7 * 86_400_000 => Number(0, 3_153_600_000_000),
+        /// Number of full backups that are kept regardless of their age.
+        keep_count: usize = 2 => Number(1, 1000),
+        /// Rate limit for backups across the cluster; 0 for no limit.
+        bytes_per_s: u64 = 128 << 20 => Number(0, 1 << 40),
+        /// Restore the newest point from backup.url before forming a cluster that has no data.
+        restore_if_empty: bool = false => Switch,
+        /// Pause deliveries and reminders after that restore, even if it continues the same
+        /// deployment.
+        restore_paused: bool = false => Switch,
+        /// Pause between two passes that read all backups back.
+        read_back_interval_ms: u64 = 3_600_000 => Number(0, 31_536_000_000),
+        /// Objects that such a pass reads each minute; 0 for no limit.
+        read_back_per_min: u64 = 15 => Number(0, 1 << 30),
+        /// Whether a copied directory needs a confirmation. An operator must then let it continue
+        /// the backups. Turn this off on a file system that changes its inode numbers with each
+        /// mount.
+        detect_copies: bool = true => Switch,
+        /// Whether an empty node first checks for backups. It then begins without data only once
+        /// the location has confirmed that it has no backup.
+        check_if_empty: bool = true => Switch,
     }
 }
 

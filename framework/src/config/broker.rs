@@ -2,55 +2,60 @@
 
 use std::path::PathBuf;
 
-use super::{admin::Secret, defaults::section_with_defaults};
+use super::{admin::Secret, declare::section};
 
-section_with_defaults! {
+section! {
     /// Settings of the Kafka client. An empty text or path means that the setting is not used.
-    KafkaSection {
-        /// The brokers to contact first, as `HOST:PORT`.
-        pub servers: Vec<String>,
-        /// Whether to use TLS, which `ca` and `cert` imply.
-        pub tls: bool,
-        /// The CA that signs the brokers' certificates, instead of the system's.
-        pub ca: PathBuf,
-        /// The client's certificate, for mutual TLS.
-        pub cert: PathBuf,
-        /// The private key of that certificate.
-        pub key: PathBuf,
-        /// The SASL mechanism, which is used if there is a user name.
-        pub mechanism: String = "SCRAM-SHA-512".to_owned(),
-        /// The SASL user name.
-        pub username: String,
-        /// The SASL password.
+    #[non_exhaustive]
+    #[serde(default)]
+    KafkaSection = "kafka" {
+        /// Kafka brokers to contact first. Each is a `HOST:PORT`.
+        servers: Vec<String> => Addresses,
+        /// Use TLS for Kafka; kafka.ca and kafka.cert imply this.
+        tls: bool = false => Switch,
+        /// CA of the Kafka brokers' certificates, instead of the system's.
+        ca: PathBuf => Path,
+        /// Client certificate for mutual TLS with Kafka.
+        cert: PathBuf => Path,
+        /// Private key of kafka.cert.
+        key: PathBuf => Path,
+        /// SASL mechanism: SCRAM-SHA-512, SCRAM-SHA-256 or PLAIN. It is used if there is a user
+        /// name.
+        mechanism: String = "SCRAM-SHA-512" => Name,
+        /// SASL user name.
+        username: String => Text,
+        /// SASL password.
         #[serde(skip_serializing)]
-        pub password: Secret,
-        /// A file with further settings of librdkafka, one `NAME=VALUE` to a line.
-        pub properties_file: PathBuf,
-        /// Whether sources read topics that are or may be compacted, which removes unread records.
-        pub allow_compacted: bool,
+        password: Secret => Password,
+        /// File with further librdkafka settings, as NAME=VALUE lines.
+        properties_file: PathBuf => Path,
+        /// Let sources read topics that may be compacted. Compaction removes unread records.
+        allow_compacted: bool = false => Switch,
     }
 }
 
-section_with_defaults! {
+section! {
     /// Settings of the NATS client. An empty text or path means that the setting is not used.
-    NatsSection {
-        /// The servers' URLs, separated by commas. They may contain credentials.
+    #[non_exhaustive]
+    #[serde(default)]
+    NatsSection = "nats" {
+        /// URLs of NATS servers, separated by commas. They may contain credentials.
         #[serde(skip_serializing)]
-        pub url: Secret,
-        /// The CA that signs the servers' certificates, instead of the system's.
-        pub ca: PathBuf,
-        /// The client's certificate, for mutual TLS.
-        pub cert: PathBuf,
-        /// The private key of that certificate.
-        pub key: PathBuf,
-        /// The user name.
-        pub username: String,
-        /// That user's password, or a token if there is no user name.
+        url: Secret => Password,
+        /// CA of the NATS servers' certificates, instead of the system's.
+        ca: PathBuf => Path,
+        /// Client certificate for mutual TLS with NATS.
+        cert: PathBuf => Path,
+        /// Private key of nats.cert.
+        key: PathBuf => Path,
+        /// NATS user name.
+        username: String => Text,
+        /// Password of nats.username, or a token without it.
         #[serde(skip_serializing)]
-        pub password: Secret,
-        /// A `.creds` file with a user's JWT and seed, or a file with only an NKey seed.
-        pub credentials_file: PathBuf,
-        /// The JetStream domain of the streams, if that is not the server's own.
-        pub domain: String,
+        password: Secret => Password,
+        /// NATS .creds file, or a file with an NKey seed.
+        credentials_file: PathBuf => Path,
+        /// JetStream domain of the streams, if not the server's own.
+        domain: String => Text,
     }
 }

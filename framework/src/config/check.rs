@@ -1,8 +1,9 @@
 //! The constraints that involve several keys.
 
 use super::{
+    cluster::{DiscoverySection, TimingSection},
     error::{ConfigError, Problem},
-    sections::{Config, DiscoverySection, TimingSection},
+    sections::Config,
     sources::PROGRAM,
 };
 

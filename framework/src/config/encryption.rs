@@ -8,23 +8,23 @@ use duractor_journal::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::admin::Secret;
+use super::{admin::Secret, declare::section};
 
-/// The source of the master keys. At most one may be set; without any, nothing is encrypted.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
-pub struct EncryptionSection {
-    /// A file with the keys.
-    pub key_file: PathBuf,
-    /// The name of an environment variable with the keys.
-    pub key_env: String,
-    /// A shell command that prints the keys. It may contain credentials.
-    #[serde(skip_serializing)]
-    pub key_command: Secret,
+section! {
+    /// The source of the master keys. At most one may be set; without any, nothing is encrypted.
+    #[non_exhaustive]
+    #[serde(default)]
+    EncryptionSection = "encryption" {
+        /// File with the encryption keys; enables encryption.
+        key_file: PathBuf => Path,
+        /// Environment variable with the encryption keys.
+        key_env: String => Variable,
+        /// Shell command that prints the encryption keys. It may contain credentials.
+        #[serde(skip_serializing)]
+        key_command: Secret => Command,
+    }
     /// Keys that are already loaded.
-    #[serde(skip)]
-    pub(super) loaded: Option<Keyring>,
+    loaded: Option<Keyring>,
 }
 
 impl EncryptionSection {

@@ -2,17 +2,18 @@
 
 use std::time::Duration;
 
-use super::defaults::section_with_defaults;
+use super::declare::section;
 
-section_with_defaults! {
+section! {
     /// Settings of [erasure](crate::erasure).
-    ErasureSection {
-        /// The time within which an erasure must be complete, in milliseconds. After that it is
-        /// reported as overdue.
-        pub deadline_ms: u64 = 3_600_000,
-        /// The shortest pause between two purges of a node's files, and between two rewrites of a
-        /// read model, in milliseconds. The erasures that are requested meanwhile share the next.
-        pub interval_ms: u64 = 10_000,
+    #[non_exhaustive]
+    #[serde(default)]
+    ErasureSection = "erasure" {
+        /// Time within which an erasure must be complete on every node; later, it is overdue.
+        deadline_ms: u64 = 3_600_000 => Number(1000, 31_536_000_000),
+        /// Shortest pause between two purges of a node's files; erasures share the next purge. It
+        /// also separates two rewrites of a read model.
+        interval_ms: u64 = 10_000 => Number(0, 86_400_000),
     }
 }
 

@@ -2,34 +2,35 @@
 
 use std::sync::Arc;
 
-use super::{
-    admin::Secret, backend::Backend, defaults::section_with_defaults, registered::Registered,
-};
+use super::{admin::Secret, backend::Backend, declare::section, registered::Registered};
 
-section_with_defaults! {
+section! {
     /// Settings of a journal in an external database.
-    JournalSection {
-        /// The database, such as `postgres://db/orders`. If this is empty, the nodes store the
-        /// data.
+    #[non_exhaustive]
+    #[serde(default)]
+    JournalSection = "journal" {
+        /// Database that stores all events and snapshots instead of the nodes. An example is
+        /// `postgres://db/orders`.
         #[serde(skip_serializing)]
-        pub url: Secret,
-        /// The schema of the cluster's tables.
-        pub schema: String = "duractor".into(),
-        /// How long a node owns its shards after it last renewed their leases.
-        pub lease_ms: u64 = 3_000,
-        /// The interval at which a node looks for the changes of other nodes.
-        pub poll_ms: u64 = 250,
-        /// Whether the database also notifies the nodes of changes.
-        pub notify: bool = true,
-        /// The most connections that a node opens for reads and snapshots.
-        pub connections: usize = 6,
-        /// The time limit of one request to the database.
-        pub timeout_ms: u64 = 10_000,
-        /// Whether an unencrypted database stays so although the node has encryption keys.
-        pub allow_plaintext: bool,
-        #[serde(skip)]
-        pub(super) backend: Registered<dyn Backend>,
+        url: Secret => Database,
+        /// Schema of the cluster's tables in that database.
+        schema: String = "duractor" => Name,
+        /// Time after which other nodes take over the shards of a node that does not reach the
+        /// database.
+        lease_ms: u64 = 3000 => Number(500, 600_000),
+        /// Interval at which a node polls the database for changes.
+        poll_ms: u64 = 250 => Number(10, 60_000),
+        /// Use LISTEN and NOTIFY to see changes before the next poll.
+        notify: bool = true => Switch,
+        /// Maximum number of a node's connections for reads and snapshots.
+        connections: usize = 6 => Number(1, 256),
+        /// Time limit of one request to the database.
+        timeout_ms: u64 = 10_000 => Number(100, 600_000),
+        /// Leave an unencrypted database so, and use the encryption keys only for backups and local
+        /// files.
+        allow_plaintext: bool = false => Switch,
     }
+    backend: Registered<dyn Backend>,
 }
 
 impl JournalSection {

@@ -1,13 +1,19 @@
-//! The units and formats of keys, which the exhaustive `Allowed` enum cannot express.
+//! The formats of keys, which are more than the exhaustive [`Allowed`] can express.
 
-use super::quantity::Unit;
+use super::key::Allowed;
 
-/// How a key's value is interpreted.
+/// How a key's value is interpreted. The first variants are those of [`Allowed`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// As its `Allowed` variant says.
-    Plain,
-    Quantity(Unit),
+    Number(u64, u64),
+    Switch,
+    Name,
+    Path,
+    Address,
+    Addresses,
+    DnsName,
+    Names,
+    Version,
     /// A list of node numbers.
     NodeNumbers,
     /// A list of SHA-256 fingerprints.
@@ -37,34 +43,23 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    /// Returns the kind of a key. The name of a number ends with its unit.
-    pub(super) fn of(name: &str, is_number: bool) -> Self {
-        const UNITS: [(&str, Unit); 5] = [
-            ("_ms", Unit::Milliseconds),
-            ("_bytes", Unit::Bytes),
-            ("bytes_per_s", Unit::BytesPerSecond),
-            ("_per_s", Unit::PerSecond),
-            ("_percent", Unit::Percent),
-        ];
-        match name {
-            "deny.nodes" => Self::NodeNumbers,
-            "deny.certificates" => Self::Fingerprints,
-            "admin.token" | "site.token" | "admin.webhook_token" => Self::Token,
-            "encryption.key_command" => Self::Command,
-            "encryption.key_env" => Self::Variable,
-            "log.compression" => Self::Compression,
-            "admin.webhook_url" => Self::Url,
-            "tenants.overrides" => Self::TenantLimits,
-            "journal.url" => Self::Database,
-            "backup.url" | "site.backup_url" | "tier.url" | "witness.url" => Self::Location,
-            "site.peers" => Self::SitePeers,
-            "site.address" | "kafka.username" | "nats.username" | "nats.domain" => Self::Text,
-            "kafka.password" | "nats.password" | "nats.url" => Self::Password,
-            _ if is_number => {
-                let unit = UNITS.iter().find(|(suffix, _)| name.ends_with(suffix));
-                Self::Quantity(unit.map_or(Unit::Count, |(_, unit)| *unit))
-            }
-            _ => Self::Plain,
+    /// Returns the general form of the values.
+    pub(super) const fn allowed(self) -> Allowed {
+        use Kind::*;
+        match self {
+            Number(min, max) => Allowed::Number(min, max),
+            Switch => Allowed::Switch,
+            Name | Variable | Compression => Allowed::Name,
+            Path | Token | Url | Database | Command | Location | Text | Password => Allowed::Path,
+            Address => Allowed::Address,
+            Addresses => Allowed::Addresses,
+            DnsName => Allowed::DnsName,
+            Names | NodeNumbers | Fingerprints | TenantLimits | SitePeers => Allowed::Names,
+            Version => Allowed::Version,
         }
+    }
+
+    pub(super) fn is_secret(self) -> bool {
+        matches!(self, Self::Token | Self::Url | Self::Database | Self::Command | Self::Password)
     }
 }

@@ -30,7 +30,8 @@ pub mod backend;
 mod backup;
 mod broker;
 mod check;
-mod defaults;
+mod cluster;
+mod declare;
 mod encryption;
 mod erasure;
 mod error;
@@ -39,9 +40,11 @@ mod file;
 mod flags;
 pub(crate) mod ignored;
 mod journal;
+mod key;
 pub mod keys;
 mod kind;
 mod load;
+mod log;
 mod node_number;
 mod paths;
 mod projections;
@@ -65,6 +68,10 @@ pub mod witness;
 pub use admin::{AdminSection, Secret};
 pub use backup::BackupSection;
 pub use broker::{KafkaSection, NatsSection};
+pub use cluster::{
+    ClusterSection, DenySection, DiscoverySection, NetSection, NodeSection, RecoverySection,
+    TimingSection, TlsSection,
+};
 pub use encryption::{EncryptionSection, LogCompression};
 pub use erasure::ErasureSection;
 pub use error::{ConfigError, Problem};
@@ -72,13 +79,11 @@ pub use error::{ConfigError, Problem};
 pub use flags::Flags;
 pub use journal::JournalSection;
 pub use load::Loader;
+pub use log::{LogSection, ScrubSection};
 pub use projections::ProjectionsSection;
 pub use reloadable::Reloadable;
 pub use runtime::RuntimeSection;
-pub use sections::{
-    ClusterSection, Config, DenySection, DiscoverySection, LogSection, NetSection, NodeSection,
-    RecoverySection, ScrubSection, Setting, TimingSection, TlsSection,
-};
+pub use sections::{Config, Setting};
 pub use site::{SitePeer, SiteSection};
 pub use tenants::{TenantLimit, TenantsSection};
 pub use tier::TierSection;

@@ -1,12 +1,14 @@
 //! Settings of projections.
 
-use super::defaults::section_with_defaults;
+use super::declare::section;
 
-section_with_defaults! {
+section! {
     /// Settings of projections.
-    ProjectionsSection {
-        /// How long an event that is due for deletion is kept for a projection that has not read
-        /// it, in milliseconds from the event's timestamp. Defaults to ten years.
-        pub max_deletion_delay_ms: u64 = 315_360_000_000,
+    #[non_exhaustive]
+    #[serde(default)]
+    ProjectionsSection = "projections" {
+        /// Longest time that an event is kept from deletion for a projection that has not read it.
+        /// It counts from the event's timestamp, and defaults to ten years.
+        max_deletion_delay_ms: u64 = 315_360_000_000 => Number(0, 315_360_000_000),
     }
 }

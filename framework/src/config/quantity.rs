@@ -14,6 +14,18 @@ pub(super) enum Unit {
 }
 
 impl Unit {
+    /// Returns the unit with which the name of a key ends.
+    pub(super) fn of(key: &str) -> Self {
+        let units = [
+            ("_ms", Self::Milliseconds),
+            ("_bytes", Self::Bytes),
+            ("bytes_per_s", Self::BytesPerSecond),
+            ("_per_s", Self::PerSecond),
+            ("_percent", Self::Percent),
+        ];
+        units.iter().find(|(suffix, _)| key.ends_with(suffix)).map_or(Self::Count, |it| it.1)
+    }
+
     /// Returns the text that follows a number of this unit.
     pub(super) fn suffix(self) -> &'static str {
         match self {

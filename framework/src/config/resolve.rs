@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::{
     encryption::KEY_ENV,
     error::{Problem, redact},
-    keys::{Allowed, KEYS, Key},
+    keys::{KEYS, Key},
     kind::Kind,
     node_number,
     paths::{Candidates, Found, absolute, holds_data, is_in_home},
@@ -69,7 +69,7 @@ impl Resolved {
         if is_master_key(key, given, expander) {
             return Err("give the name of the file or variable, not the key itself".into());
         }
-        if key.allowed == Allowed::Path && !matches!(key.kind(), Kind::Location | Kind::Text) {
+        if key.kind() == Kind::Path {
             let path = self.path(key, given, expander)?.into_os_string().into_string();
             return convert(key, &Raw::Text(path.map_err(|_| "the full path is not UTF-8")?));
         }

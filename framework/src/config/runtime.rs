@@ -1,15 +1,18 @@
 //! The settings of a node's memory and threads.
 
-use super::defaults::section_with_defaults;
+use super::declare::section;
 
-section_with_defaults! {
+section! {
     /// Settings of the node's memory and threads.
-    RuntimeSection {
-        /// See [`NodeBuilder::memory_limit`](crate::NodeBuilder::memory_limit).
-        pub memory_bytes: u64,
-        /// Whether replication and the links run on threads of their own, so that an application
-        /// that blocks its Tokio workers for up to two seconds causes no election. Has no effect
-        /// on a current-thread runtime.
-        pub isolate_cluster: bool = true,
+    #[non_exhaustive]
+    #[serde(default)]
+    RuntimeSection = "runtime" {
+        /// Memory that the process may use; 0 for the limit of its container or machine. See
+        /// [`NodeBuilder::memory_limit`](crate::NodeBuilder::memory_limit).
+        memory_bytes: u64 = 0 => Number(0, 1 << 50),
+        /// Whether replication has its own threads. The links then run there too, so that an
+        /// application that blocks its Tokio workers for up to two seconds causes no election. Has
+        /// no effect on a current-thread runtime.
+        isolate_cluster: bool = true => Switch,
     }
 }

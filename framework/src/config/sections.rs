@@ -1,6 +1,6 @@
-//! The configuration types. See [`keys`](super::keys) for each key's meaning and allowed values.
+//! [`Config`], which holds all sections.
 
-use std::{collections::BTreeMap, fmt, path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
 use duractor_journal::{Limits, LogConfig, NodeId, Timing, id::DEFAULT_SHARDS};
 use serde::{Deserialize, Serialize};
@@ -11,11 +11,16 @@ use super::{
     backend::BackendSettings,
     backup::BackupSection,
     broker::{KafkaSection, NatsSection},
+    cluster::{
+        ClusterSection, DenySection, DiscoverySection, NetSection, NodeSection, RecoverySection,
+        TimingSection, TlsSection,
+    },
+    declare::{Field, Row, Values, row},
     encryption::{EncryptionSection, LogCompression},
     erasure::ErasureSection,
     error::{ConfigError, Problem, redact},
     journal::JournalSection,
-    keys::{KEYS, Key},
+    log::{LogSection, ScrubSection},
     projections::ProjectionsSection,
     runtime::RuntimeSection,
     site::SiteSection,
@@ -25,94 +30,133 @@ use super::{
     witness::WitnessSection,
 };
 
-/// All settings of a node. Built by a [`Loader`](super::Loader); [`Config::default`] returns the
-/// defaults.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Config {
+/// Declares [`Config`]. An entry is a section, or a key as in `section!`, followed by its name.
+macro_rules! config {
+    ($(
+        $(#[doc = $doc:literal])+ $(#[serde($($serde:tt)*)])?
+        $field:ident: $type:ty
+        $(= $default:expr => $kind:ident $(($min:expr, $max:expr))? as $name:literal)?,
+    )*) => {
+        /// All settings of a node. Built by a [`Loader`](super::Loader); [`Config::default`]
+        /// returns the defaults.
+        #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+        #[serde(deny_unknown_fields)]
+        pub struct Config {
+            $($(#[doc = $doc])+ $(#[serde($($serde)*)])? pub $field: $type,)*
+            /// The source of each value.
+            #[serde(skip)]
+            pub(super) origins: BTreeMap<String, String>,
+            /// `None` if the configuration was deserialized.
+            #[serde(skip)]
+            pub(super) provenance: Option<Arc<Provenance>>,
+        }
+
+        /// The keys of each field of [`Config`].
+        pub(super) const ROWS: &[&[Row]] = &[$(config!(
+            @rows concat!($($doc),+), $type $(, $name, $default, $kind $(($min, $max))?)?
+        )),*];
+
+        /// The keys that are outside their sections, with their fields.
+        const OWN_KEYS: &[(&str, &str)] = &[$($(($name, stringify!($field)),)?)*];
+
+        impl Config {
+            fn add_values(&self, values: &mut Values) -> serde_json::Result<()> {
+                $(config!(@add self.$field, values $(, $name)?);)*
+                Ok(())
+            }
+        }
+    };
+    (@rows $doc:expr, $type:ty) => { <$type>::ROWS };
+    (@rows $doc:expr, $type:ty, $name:literal, $default:expr, $($kind:tt)+) => {
+        &[row!($name, $doc, $type, [$default], $($kind)+)]
+    };
+    (@add $section:expr, $values:ident) => { $section.add_values($values)? };
+    (@add $field:expr, $values:ident, $name:literal) => { $values.insert($name, $field.value()?) };
+}
+
+// The order is that of the reference page. A key is a field here if its section is exhaustive, and
+// so cannot gain fields.
+config! {
     /// Settings of this node.
-    pub node: NodeSection,
+    node: NodeSection,
     /// Cluster settings.
-    pub cluster: ClusterSection,
+    cluster: ClusterSection,
     /// Network settings.
-    pub net: NetSection,
-    /// TLS certificates.
-    pub tls: TlsSection,
-    /// Node discovery.
-    pub discovery: DiscoverySection,
-    /// Intervals and timeouts.
-    pub timing: TimingSection,
-    /// Log settings.
-    pub log: LogSection,
-    /// Settings of the background scrub.
+    net: NetSection,
+    /// Compress the data that this node sends, with lz4. This is `net.compress`.
     #[serde(default)]
-    pub scrub: ScrubSection,
-    /// The source of each value.
-    #[serde(skip)]
-    pub(super) origins: BTreeMap<String, String>,
+    net_compress: bool = false => Switch as "net.compress",
+    /// TLS certificates.
+    tls: TlsSection,
+    /// Node discovery.
+    discovery: DiscoverySection,
+    /// Intervals and timeouts.
+    timing: TimingSection,
     /// Recovery after a crash.
     #[serde(default)]
-    pub recovery: RecoverySection,
-    /// The value of `cluster.bootstrap_expect`. [`ClusterSection`] cannot gain fields.
-    #[serde(default)]
-    pub bootstrap_expect: u32,
-    /// Nodes and certificates that are rejected.
-    #[serde(default)]
-    pub deny: DenySection,
-    /// Settings of the admin API.
-    #[serde(default)]
-    pub admin: AdminSection,
-    /// Settings of erasure.
-    #[serde(default)]
-    pub erasure: ErasureSection,
-    /// Settings of continuous backup.
-    #[serde(default)]
-    pub backup: BackupSection,
-    /// Settings of encryption at rest.
-    #[serde(default)]
-    pub encryption: EncryptionSection,
-    /// The value of `log.compression`. [`LogSection`] cannot gain fields.
-    #[serde(default)]
-    pub log_compression: LogCompression,
-    /// Settings of projections.
-    #[serde(default)]
-    pub projections: ProjectionsSection,
-    /// `None` if the configuration was deserialized.
-    #[serde(skip)]
-    pub(super) provenance: Option<Arc<Provenance>>,
-    /// The rate limits of tenants.
-    #[serde(default)]
-    pub tenants: TenantsSection,
-    /// Settings of a journal in an external database.
-    #[serde(default)]
-    pub journal: JournalSection,
-    /// Settings of replication between clusters.
-    #[serde(default)]
-    pub site: SiteSection,
-    /// The value of `cluster.auto_split`. [`ClusterSection`] cannot gain fields.
-    #[serde(default)]
-    pub auto_split: bool,
-    /// The value of `cluster.state_replicas`.
-    #[serde(default = "default_state_replicas")]
-    pub state_replicas: u16,
-    /// The value of `net.compress`. [`NetSection`] cannot gain fields.
-    #[serde(default)]
-    pub net_compress: bool,
-    /// Settings of the witness of a two-node cluster.
-    #[serde(default)]
-    pub witness: WitnessSection,
-    /// Settings of tiered history.
-    #[serde(default)]
-    pub tier: TierSection,
+    recovery: RecoverySection,
     /// Settings of the node's memory and threads.
     #[serde(default)]
-    pub runtime: RuntimeSection,
+    runtime: RuntimeSection,
+    /// Settings of the witness of a two-node cluster.
+    #[serde(default)]
+    witness: WitnessSection,
+    /// Log settings.
+    log: LogSection,
+    /// Settings of the background scrub.
+    #[serde(default)]
+    scrub: ScrubSection,
+    /// Form a new cluster once nodes 1 to this number are empty and see each other; 0 disables.
+    /// This is `cluster.bootstrap_expect`.
+    #[serde(default)]
+    bootstrap_expect: u32 = 0 => Number(0, 64) as "cluster.bootstrap_expect",
+    /// Split shards as nodes join; if unset, only a cluster with the default shards does. This is
+    /// `cluster.auto_split`.
+    #[serde(default)]
+    auto_split: bool = true => Switch as "cluster.auto_split",
+    /// Most replicas of shard 0, which has the cluster's state; at least the replication factor.
+    /// This is `cluster.state_replicas`.
+    #[serde(default = "default_state_replicas")]
+    state_replicas: u16 = 5 => Number(1, 4096) as "cluster.state_replicas",
+    /// Nodes and certificates that are rejected.
+    #[serde(default)]
+    deny: DenySection,
+    /// Settings of a journal in an external database.
+    #[serde(default)]
+    journal: JournalSection,
+    /// Settings of tiered history.
+    #[serde(default)]
+    tier: TierSection,
+    /// Settings of continuous backup.
+    #[serde(default)]
+    backup: BackupSection,
+    /// Settings of the admin API.
+    #[serde(default)]
+    admin: AdminSection,
+    /// Settings of encryption at rest.
+    #[serde(default)]
+    encryption: EncryptionSection,
+    /// Compression of sealed files; auto is lz4 if encrypted. This is `log.compression`.
+    #[serde(default)]
+    log_compression: LogCompression = "auto" => Compression as "log.compression",
+    /// Settings of erasure.
+    #[serde(default)]
+    erasure: ErasureSection,
+    /// Settings of projections.
+    #[serde(default)]
+    projections: ProjectionsSection,
+    /// The rate limits of tenants.
+    #[serde(default)]
+    tenants: TenantsSection,
+    /// Settings of replication between clusters.
+    #[serde(default)]
+    site: SiteSection,
     /// Settings of the Kafka client.
     #[serde(default)]
-    pub kafka: KafkaSection,
+    kafka: KafkaSection,
     /// Settings of the NATS client.
     #[serde(default)]
-    pub nats: NatsSection,
+    nats: NatsSection,
 }
 
 fn default_state_replicas() -> u16 {
@@ -129,184 +173,6 @@ pub struct Setting {
     pub value: String,
     /// The source of the value.
     pub origin: String,
-}
-
-macro_rules! section {
-    ($(#[$doc:meta])* $name:ident { $($(#[$field_doc:meta])* $field:ident: $type:ty,)* }) => {
-        $(#[$doc])*
-        #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-        #[serde(deny_unknown_fields)]
-        pub struct $name { $($(#[$field_doc])* pub $field: $type,)* }
-    };
-}
-
-section! {
-    /// Settings of this node.
-    NodeSection {
-        /// The node's number within the cluster, starting at 1.
-        number: u32,
-        /// The directory for all of the node's data.
-        data_dir: PathBuf,
-        /// The node's roles.
-        roles: Vec<String>,
-        /// The node's zone. All nodes without a zone count as one zone.
-        zone: String,
-        /// The node's rack within its zone.
-        rack: String,
-        /// The version of the application.
-        version: String,
-        /// The node's capacity relative to other nodes.
-        weight: u32,
-    }
-}
-section! {
-    /// Cluster settings.
-    ClusterSection {
-        /// The cluster's name.
-        name: String,
-        /// The number of shards in a new cluster. An existing cluster keeps its shard count.
-        shards: u16,
-        /// The number of nodes that store each event in a new cluster.
-        replication: u8,
-        /// The maximum number of groups that may add replicas at once.
-        moves: usize,
-        /// How long a node may be unreachable before its replicas are reassigned, in milliseconds.
-        replace_after_ms: u64,
-        /// The time limit for transferring leaderships during shutdown, in milliseconds.
-        hand_over_ms: u64,
-        /// The percentage by which a node's load must exceed its share before leaderships are
-        /// moved.
-        load_margin_percent: u64,
-    }
-}
-section! {
-    /// Network settings.
-    NetSection {
-        /// The address on which this node listens, as `HOST:PORT`.
-        listen: String,
-        /// The address that other nodes dial. If empty, `listen` is used.
-        advertise: String,
-        /// Whether to use plain TCP instead of mutual TLS. Allowed only on loopback.
-        insecure: bool,
-        /// The maximum number of clients connected to this node at once.
-        max_clients: usize,
-    }
-}
-/// PEM files for mutual TLS. Set either all of them or none.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct TlsSection {
-    /// The certificates of the cluster's CA.
-    pub ca: PathBuf,
-    /// This node's certificate.
-    pub cert: PathBuf,
-    /// This node's private key. Only the path is stored here.
-    pub key: PathBuf,
-}
-
-impl fmt::Debug for TlsSection {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let show = |path: &PathBuf| redact(&path.to_string_lossy()).to_owned();
-        let mut shown = f.debug_struct("TlsSection");
-        shown.field("ca", &show(&self.ca)).field("cert", &show(&self.cert));
-        shown.field("key", &show(&self.key)).finish()
-    }
-}
-
-section! {
-    /// Node discovery settings.
-    DiscoverySection {
-        /// Addresses of seed nodes, as `HOST:PORT`.
-        seeds: Vec<String>,
-        /// A DNS name that resolves to nodes: `HOST:PORT`, or the name of an SRV record.
-        dns: String,
-        /// The initial delay between attempts, in milliseconds.
-        retry_min_ms: u64,
-        /// The maximum delay between attempts, in milliseconds.
-        retry_max_ms: u64,
-    }
-}
-section! {
-    /// Intervals and timeouts, in milliseconds.
-    TimingSection {
-        /// The leader's heartbeat interval.
-        heartbeat_ms: u64,
-        /// The minimum election timeout.
-        election_min_ms: u64,
-        /// The maximum election timeout, and the duration of a leader's lease.
-        election_max_ms: u64,
-        /// The maximum silence before a peer is considered down.
-        peer_timeout_ms: u64,
-        /// The time limit for joining the cluster.
-        join_timeout_ms: u64,
-        /// The time limit for a membership operation.
-        operation_timeout_ms: u64,
-        /// How long a node must be up before it gets its leaderships back.
-        settle_ms: u64,
-    }
-}
-section! {
-    /// Settings for recovery after a crash.
-    #[derive(Default)]
-    #[non_exhaustive]
-    RecoverySection {
-        /// How long a replica that discarded a log tail waits for absent voters, in milliseconds.
-        /// 0 waits indefinitely. Any other value can lose acknowledged writes; see
-        /// [`Cluster::skip_absent_voters`](crate::cluster::Cluster::skip_absent_voters).
-        wait_ms: u64,
-    }
-}
-section! {
-    /// Log settings. See [`LogConfig`].
-    LogSection {
-        /// The size of a segment in bytes.
-        segment_bytes: u64,
-        /// The maximum bytes queued for writing. Beyond this, appends are rejected as busy.
-        queue_bytes: usize,
-        /// The number of entity heads cached in memory.
-        cached_heads: usize,
-        /// The maximum number of full segments waiting to be sealed.
-        unsealed_segments: usize,
-        /// The node's total rate limit for sending copies of whole shards, in bytes per second. 0
-        /// means no limit.
-        copy_bytes_per_s: u64,
-        /// The maximum size of one event's payload in bytes.
-        max_payload_bytes: usize,
-        /// The maximum number of events in one batch.
-        max_batch_events: usize,
-        /// The maximum size of one batch in bytes.
-        max_batch_bytes: usize,
-    }
-}
-
-section! {
-    /// Settings of the background scrub. See [`LogConfig::scrub_interval_ms`].
-    #[non_exhaustive]
-    ScrubSection {
-        /// The pause between two passes, in milliseconds. 0 disables the scrub.
-        interval_ms: u64,
-        /// The rate limit for its reads, in bytes per second. 0 means no limit.
-        bytes_per_s: u64,
-    }
-}
-
-section! {
-    /// Nodes and certificates that are rejected although the cluster's CA has signed them.
-    #[derive(Default)]
-    #[non_exhaustive]
-    DenySection {
-        /// Node numbers, in decimal.
-        nodes: Vec<String>,
-        /// SHA-256 fingerprints of certificates, each as 64 lower-case hexadecimal digits.
-        certificates: Vec<String>,
-    }
-}
-
-impl Default for ScrubSection {
-    fn default() -> Self {
-        let log = LogConfig::new("");
-        Self { interval_ms: log.scrub_interval_ms, bytes_per_s: log.scrub_bytes_per_s }
-    }
 }
 
 impl Config {
@@ -412,16 +278,16 @@ impl Config {
     #[must_use]
     pub fn settings(&self) -> Vec<Setting> {
         let values = self.values().unwrap_or_default();
-        let setting = |key: &Key| {
+        let setting = |Row { key, kind }: &Row| {
             let value = values.get(key.name).unwrap_or(&Value::Null);
-            let text = match key.is_secret() && value != "" {
+            let text = match kind.is_secret() && value != "" {
                 true => Value::from("<secret>").to_string(),
                 false => value.to_string(),
             };
             let origin = self.origin_of(key.name, value).to_owned();
             Setting { key: key.name, value: redact(&text).to_owned(), origin }
         };
-        KEYS.iter().map(setting).collect()
+        ROWS.iter().copied().flatten().map(setting).collect()
     }
 
     /// Returns the source of a key that now has this value.
@@ -431,23 +297,10 @@ impl Config {
     }
 
     /// Returns the value of every key, including the secrets.
-    pub(super) fn values(&self) -> Result<BTreeMap<&'static str, Value>, ConfigError> {
-        let mut tree = serde_json::to_value(self).map_err(conversion_error)?;
-        tree["cluster"]["bootstrap_expect"] = self.bootstrap_expect.into();
-        tree["cluster"]["auto_split"] = self.auto_split.into();
-        tree["cluster"]["state_replicas"] = self.state_replicas.into();
-        tree["log"]["compression"] = tree["log_compression"].take();
-        tree["net"]["compress"] = self.net_compress.into();
-        tree["encryption"]["key_command"] = self.encryption.key_command.expose().into();
-        tree["site"]["token"] = self.site.token.expose().into();
-        tree["journal"]["url"] = self.journal.url.expose().into();
-        tree["kafka"]["password"] = self.kafka.password.expose().into();
-        tree["nats"]["url"] = self.nats.url.expose().into();
-        tree["nats"]["password"] = self.nats.password.expose().into();
-        for (name, secret) in self.admin.secrets() {
-            tree["admin"][name] = secret.expose().into();
-        }
-        Ok(KEYS.iter().map(|key| (key.name, tree[key.split().0][key.split().1].take())).collect())
+    pub(super) fn values(&self) -> Result<Values, ConfigError> {
+        let mut values = Values::new();
+        self.add_values(&mut values).map_err(conversion_error)?;
+        Ok(values)
     }
 
     /// Builds a configuration from the values of all keys. A later value replaces an earlier one.
@@ -456,13 +309,10 @@ impl Config {
     ) -> Result<Self, ConfigError> {
         let mut tree = Value::Null;
         for (key, value) in values {
-            match key.split_once('.').unwrap_or_default() {
-                ("cluster", name @ ("bootstrap_expect" | "auto_split" | "state_replicas")) => {
-                    tree[name] = value.clone();
-                }
-                ("log", "compression") => tree["log_compression"] = value.clone(),
-                ("net", "compress") => tree["net_compress"] = value.clone(),
-                (section, name) => tree[section][name] = value.clone(),
+            let (section, name) = key.split_once('.').unwrap_or_default();
+            match OWN_KEYS.iter().find(|(own, _)| own == key) {
+                Some((_, field)) => tree[*field] = value.clone(),
+                None => tree[section][name] = value.clone(),
             }
         }
         serde_json::from_value(tree).map_err(conversion_error)

@@ -4,46 +4,48 @@ use std::{fmt, path::PathBuf, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-use super::{admin::Secret, defaults::section_with_defaults};
+use super::{admin::Secret, declare::section};
 
-section_with_defaults! {
+section! {
     /// Settings of replication between clusters.
-    SiteSection {
-        /// The name of this cluster among the sites. Replication is off if this is empty.
-        pub name: String,
-        /// The address that standbys give to callers while this site is the primary.
-        pub address: String,
-        /// The admin APIs of the sites. A site may have several, and this site's own are ignored.
-        pub peers: Vec<SitePeer>,
-        /// The site of which a new, empty cluster becomes a standby. Afterwards, the role is
-        /// stored, and that site may be removed from the peers.
-        pub follow: String,
-        /// The backup location of that site, to read its changes from instead of its admin API.
-        pub backup_url: String,
-        /// The time between two requests for changes.
-        pub interval_ms: u64 = 250,
-        /// How long a standby waits before it applies what it has received.
-        pub delay_ms: u64 = 0,
-        /// The rate limit for the changes that this site receives. 0 means unlimited.
-        pub bytes_per_s: u64 = 0,
-        /// Whether the changes that this site receives are compressed.
-        pub compress: bool = true,
-        /// How long a primary waits for a switchover to complete before it accepts writes again.
-        pub max_pause_ms: u64 = 5_000,
-        /// The bearer token for the peers.
+    #[non_exhaustive]
+    #[serde(default)]
+    SiteSection = "site" {
+        /// This cluster's name among its sites; enables replication between them.
+        name: String => Name,
+        /// Address that standbys give to callers while this site is the primary.
+        address: String => Text,
+        /// Admin APIs of the sites, such as `east=https://east.example.org:9400`. A site may have
+        /// several, and this site's own are ignored.
+        peers: Vec<SitePeer> => SitePeers,
+        /// Site of which a new, empty cluster becomes a standby. Afterwards, the role is stored,
+        /// and that site may be removed from the peers.
+        follow: String => Name,
+        /// That site's backup.url, to read its changes from there.
+        backup_url: String => Location,
+        /// Time between two requests for changes.
+        interval_ms: u64 = 250 => Number(20, 3_600_000),
+        /// How long a standby waits before it applies changes.
+        delay_ms: u64 = 0 => Number(0, 2_592_000_000),
+        /// Rate limit for the changes that this site receives; 0 for no limit.
+        bytes_per_s: u64 = 0 => Number(0, 1 << 40),
+        /// Compress the changes that this site receives.
+        compress: bool = true => Switch,
+        /// How long a primary stays paused for a switchover. It then accepts writes again.
+        max_pause_ms: u64 = 5000 => Number(500, 60_000),
+        /// How long a starting primary waits for silent peers. It accepts no writes until then.
+        startup_wait_ms: u64 = 3000 => Number(0, 86_400_000),
+        /// Store an encrypted site's data without a key.
+        allow_plaintext: bool = false => Switch,
+        /// Bearer token for the other sites.
         #[serde(skip_serializing)]
-        pub token: Secret,
-        /// The CA of the peers' certificates, instead of the system's.
-        pub tls_ca: PathBuf,
-        /// The client certificate for the peers.
-        pub tls_cert: PathBuf,
-        /// That certificate's private key.
-        pub tls_key: PathBuf,
-        /// How long a primary that has just started waits for peers that do not respond, before it
-        /// accepts writes.
-        pub startup_wait_ms: u64 = 3_000,
-        /// Whether this site may store an encrypted site's data although it has no key.
-        pub allow_plaintext: bool,
+        token: Secret => Token,
+        /// PEM file with the CA of the other sites' admin servers. It replaces the system's.
+        tls_ca: PathBuf => Path,
+        /// PEM file with the client certificate for the other sites.
+        tls_cert: PathBuf => Path,
+        /// PEM file with that certificate's private key.
+        tls_key: PathBuf => Path,
     }
 }
 

@@ -5,24 +5,27 @@ use std::{fmt, str::FromStr};
 use duractor_journal::Tenant;
 use serde::{Deserialize, Serialize};
 
-use super::defaults::section_with_defaults;
+use super::declare::section;
 
 /// The highest rate limit.
-pub(super) const MAX_RATE: u32 = 100_000_000;
+const MAX_RATE: u32 = 100_000_000;
 
-section_with_defaults! {
+section! {
     /// The rate limits of [tenants](crate::tenant::Tenant).
     ///
     /// Each node applies them to the commands of its own callers and of the clients that send to
     /// it. Deliveries, reminders, timers, side effects and singletons are never limited.
-    TenantsSection {
-        /// The commands per second of each named tenant that has no override, or 0 for no limit.
-        pub commands_per_s: u32 = 0,
-        /// How much of its rate a tenant can save up and use at once, in milliseconds.
-        pub burst_ms: u64 = 1000,
-        /// The limits of individual tenants. Only an override limits the default tenant. If a
-        /// tenant has several, the last one applies.
-        pub overrides: Vec<TenantLimit>,
+    #[non_exhaustive]
+    #[serde(default)]
+    TenantsSection = "tenants" {
+        /// Commands per second that this node admits for each named tenant; 0 for no limit. It does
+        /// not apply to a tenant that has an override.
+        commands_per_s: u32 = 0 => Number(0, MAX_RATE as u64),
+        /// How much of its rate a tenant can save up and use at once.
+        burst_ms: u64 = 1000 => Number(1, 3_600_000),
+        /// Rate limits of individual tenants, such as acme=500. Only an override limits the default
+        /// tenant. If a tenant has several, the last one applies.
+        overrides: Vec<TenantLimit> => TenantLimits,
     }
 }
 

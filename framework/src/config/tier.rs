@@ -2,23 +2,27 @@
 
 use duractor_journal::tier::TierConfig;
 
-use super::defaults::section_with_defaults;
+use super::{declare::section, log::LOG};
 
-section_with_defaults! {
+section! {
     /// Settings of tiered history. See [`TierConfig`].
-    TierSection {
-        /// Where old events move, such as `s3://bucket/prefix`. If this is empty, they come back.
-        pub url: String,
-        /// The disk space for the log.
-        pub local_bytes: u64 = TierConfig::default().local_bytes,
-        /// The age at which events move regardless of disk space. 0 means never.
-        pub after_ms: u64,
-        /// The memory for events that were read from the store.
-        pub cache_bytes: u64 = TierConfig::default().cache_bytes,
-        /// How long replaced objects are kept for an old snapshot of the volume.
-        pub keep_ms: u64 = TierConfig::default().keep_ms,
-        /// Whether a volume that is, or may be, a clone keeps its original's objects.
-        pub detect_clones: bool = TierConfig::default().detect_clones,
+    #[non_exhaustive]
+    #[serde(default)]
+    TierSection = "tier" {
+        /// Where old events move; if it is unset again, they come back. An example is
+        /// `s3://bucket/prefix`.
+        url: String => Location,
+        /// Disk space for the log, beyond which the oldest events move.
+        local_bytes: u64 = LOG.tier.local_bytes => Number(64 << 10, 1 << 50),
+        /// Age at which events move regardless of space; 0 for never.
+        after_ms: u64 = LOG.tier.after_ms => Number(0, 3_153_600_000_000),
+        /// Memory for tiered events.
+        cache_bytes: u64 = LOG.tier.cache_bytes => Number(64 << 10, 1 << 40),
+        /// How long replaced objects are kept for old snapshots of the volume.
+        keep_ms: u64 = LOG.tier.keep_ms => Number(0, 3_153_600_000_000),
+        /// Whether a cloned volume counts as a copy. A volume that is, or may be, a clone then
+        /// keeps its original's objects.
+        detect_clones: bool = LOG.tier.detect_clones => Switch,
     }
 }
 

@@ -88,11 +88,9 @@ pub(super) fn convert(key: &Key, raw: &Raw) -> Result<Value, String> {
         return elements.iter().map(convert).collect();
     }
     let text = raw.scalar(key)?;
-    match (key.kind(), key.allowed) {
-        (Kind::Quantity(unit), Allowed::Number(min, max)) => {
-            unit.parse_within(&text, min, max).map(Value::from)
-        }
-        (_, Allowed::Switch) => switch(&text).map(Value::from),
+    match key.kind() {
+        Kind::Number(min, max) => Unit::of(key.name).parse_within(&text, min, max).map(Value::from),
+        Kind::Switch => switch(&text).map(Value::from),
         _ if text.is_empty() && key.default.is_empty() => Ok(text.into()),
         _ if text.is_empty() => Err("the value is empty".into()),
         _ => element(key, &text).map(Value::from),
@@ -121,34 +119,34 @@ fn element(key: &Key, text: &str) -> Result<String, String> {
     if key.is_list() && text.contains(',') {
         return Err("each element of an array needs its own quotes".into());
     }
-    let checked = match (key.kind(), key.allowed) {
-        (Kind::Fingerprints, _) => return fingerprint(text),
-        (Kind::SitePeers, _) => {
+    let checked = match key.kind() {
+        Kind::Fingerprints => return fingerprint(text),
+        Kind::SitePeers => {
             let peer: super::site::SitePeer = text.parse()?;
             if peer.url.contains('@') {
                 return Err("put credentials in site.token, not in the URL".into());
             }
             return name(&peer.site).and_then(|()| url(&peer.url)).map(|()| peer.into());
         }
-        (Kind::TenantLimits, _) => return text.parse::<TenantLimit>().map(String::from),
+        Kind::TenantLimits => return text.parse::<TenantLimit>().map(String::from),
         _ if key.is_list() && text.contains([' ', ';']) => {
             Err("separate the elements with commas".into())
         }
-        (Kind::NodeNumbers, _) => {
+        Kind::NodeNumbers => {
             let number = Unit::Count.parse_within(text, 1, u64::from(FIRST_CLIENT) - 1)?;
             return Ok(number.to_string());
         }
-        (Kind::Token, _) if text.bytes().all(|byte| byte.is_ascii_graphic()) => Ok(()),
-        (Kind::Token, _) => Err("it contains a space or a character outside ASCII".into()),
-        (Kind::Url, _) => url(text),
-        (Kind::Compression, _) if matches!(text, "auto" | "lz4" | "none") => Ok(()),
-        (Kind::Compression, _) => Err("it is none of these".into()),
-        (Kind::Database, _) => super::journal::url(text),
-        (Kind::Location, _) => super::backup::location(text),
-        (_, Allowed::Name | Allowed::Names) => name(text),
-        (_, Allowed::DnsName) if is_srv(text) => Ok(()),
-        (_, Allowed::Address | Allowed::Addresses | Allowed::DnsName) => address(key, text),
-        (_, Allowed::Version) => {
+        Kind::Token if text.bytes().all(|byte| byte.is_ascii_graphic()) => Ok(()),
+        Kind::Token => Err("it contains a space or a character outside ASCII".into()),
+        Kind::Url => url(text),
+        Kind::Compression if matches!(text, "auto" | "lz4" | "none") => Ok(()),
+        Kind::Compression => Err("it is none of these".into()),
+        Kind::Database => super::journal::url(text),
+        Kind::Location => super::backup::location(text),
+        Kind::Name | Kind::Names | Kind::Variable => name(text),
+        Kind::DnsName if is_srv(text) => Ok(()),
+        Kind::Address | Kind::Addresses | Kind::DnsName => address(key, text),
+        Kind::Version => {
             let version = text.strip_prefix('v').unwrap_or(text);
             let cause = "it must have the form MAJOR.MINOR.PATCH";
             return version.parse::<Version>().map(|_| version.into()).map_err(|_| cause.into());

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 
-use super::{defaults::section_with_defaults, registered::Registered};
+use super::{declare::section, registered::Registered};
 
 /// The result of a request to a [`WitnessStore`].
 pub type WitnessFuture<T> = BoxFuture<'static, Result<T, Box<dyn std::error::Error + Send + Sync>>>;
@@ -25,22 +25,26 @@ pub trait WitnessStore: Send + Sync + 'static {
     fn create(&self, cluster_id: u64, version: u64, contents: Vec<u8>) -> WitnessFuture<bool>;
 }
 
-section_with_defaults! {
+section! {
     /// Settings of the witness.
-    WitnessSection {
-        /// Where the record is stored. If this is empty, the cluster has no witness.
-        pub url: String,
-        /// How long the other node is unreachable before this one begins to take over.
-        pub takeover_ms: u64 = 1_000,
-        /// How long this node may go without reading the witness, and still take over. A takeover
-        /// after a failure waits a little longer than this, in case the witness is restored.
+    #[non_exhaustive]
+    #[serde(default)]
+    WitnessSection = "witness" {
+        /// Shared location that lets one of two nodes continue alone. If this is empty, the cluster
+        /// has no witness.
+        url: String => Location,
+        /// How long a node waits before it begins a takeover. The wait begins when the other node
+        /// becomes unreachable.
+        takeover_ms: u64 = 1000 => Number(0, 3_600_000),
+        /// How long a read of the witness permits a takeover; at least 2000, or 0 for no limit. A
+        /// takeover after a failure waits a little longer than this, in case the witness is
+        /// restored.
         ///
-        /// The minimum is 2,000, and the higher of the two nodes' values applies. With 0 on both, there
-        /// is no limit and no wait, and **a restored witness can let both nodes continue alone.**
-        pub max_gap_ms: u64 = 10_000,
-        #[serde(skip)]
-        pub(super) store: Registered<dyn WitnessStore>,
+        /// The higher of the two nodes' values applies. With 0 on both, there is no wait, and **a
+        /// restored witness can let both nodes continue alone.**
+        max_gap_ms: u64 = 10_000 => Number(0, 3_600_000),
     }
+    store: Registered<dyn WitnessStore>,
 }
 
 impl WitnessSection {

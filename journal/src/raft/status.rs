@@ -26,9 +26,14 @@ pub struct Timing {
     pub election_max_ms: u64,
 }
 
+impl Timing {
+    /// The default timing.
+    pub const DEFAULT: Self = Self { heartbeat_ms: 50, election_min_ms: 150, election_max_ms: 300 };
+}
+
 impl Default for Timing {
     fn default() -> Self {
-        Self { heartbeat_ms: 50, election_min_ms: 150, election_max_ms: 300 }
+        Self::DEFAULT
     }
 }
 

@@ -115,30 +115,33 @@ pub struct LogConfig {
 }
 
 impl LogConfig {
+    /// The default settings, with an empty [`dir`](Self::dir).
+    pub const DEFAULT: Self = Self {
+        dir: PathBuf::new(),
+        shards: DEFAULT_SHARDS,
+        log_id: None,
+        limits: Limits::DEFAULT,
+        segment_bytes: 64 << 20,
+        merged_bytes: 512 << 20,
+        fan_in: 4,
+        compact_at_percent: 30,
+        queue_bytes: 64 << 20,
+        cached_heads: 262_144,
+        unsealed_segments: 4,
+        recent_bytes: 4 << 20,
+        copy_bytes_per_s: 0,
+        idle_mark_ms: Some(100),
+        scrub_interval_ms: 24 * 60 * 60 * 1_000,
+        scrub_bytes_per_s: 8 << 20,
+        keyring: None,
+        compress: None,
+        waits_for_space: true,
+        tier: TierConfig::DEFAULT,
+    };
+
     /// Creates the default settings for a log in `dir`.
     pub fn new(dir: impl Into<PathBuf>) -> Self {
-        Self {
-            dir: dir.into(),
-            shards: DEFAULT_SHARDS,
-            log_id: None,
-            limits: Limits::default(),
-            segment_bytes: 64 << 20,
-            merged_bytes: 512 << 20,
-            fan_in: 4,
-            compact_at_percent: 30,
-            queue_bytes: 64 << 20,
-            cached_heads: 262_144,
-            unsealed_segments: 4,
-            recent_bytes: 4 << 20,
-            copy_bytes_per_s: 0,
-            idle_mark_ms: Some(100),
-            scrub_interval_ms: 24 * 60 * 60 * 1_000,
-            scrub_bytes_per_s: 8 << 20,
-            keyring: None,
-            compress: None,
-            waits_for_space: true,
-            tier: TierConfig::default(),
-        }
+        Self { dir: dir.into(), ..Self::DEFAULT }
     }
 
     /// Returns the size of a segment while events are small, and before their size is known.
