@@ -53,7 +53,7 @@ impl RawCommand {
     fn decode(self, name: &str, decode: Decode<'_>) -> Option<(Options, RemoteReply)> {
         let Self { version, payload, options, reply } = self;
         // A command with an origin was stored, as a delivery or a reminder.
-        let depth = if options.origin.is_some() { MAX_STORED_DEPTH } else { MAX_DEPTH };
+        let depth = if options.origin().is_some() { MAX_STORED_DEPTH } else { MAX_DEPTH };
         let decode = || with_max_depth(depth, || decode(version, &payload));
         // Decoding can run user code, such as an upcast, on the task that reads a link.
         let decoded = catch_unwind(AssertUnwindSafe(decode)).unwrap_or_else(|panic| {

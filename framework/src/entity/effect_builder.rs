@@ -18,7 +18,7 @@ use crate::{
         effect::{Effect, EffectBuilder, Handle},
         emitted::Emitted,
         envelope::timed,
-        erased_effect::{BoxError, SideEffect, TimerChange},
+        erased_effect::{BoxError, SideEffect, Source, TimerChange},
         error::AskError,
         event_sourced::EventSourced,
         system_state::{Call, SystemRequest, Then, When, activities::CallFilter},
@@ -186,8 +186,9 @@ macro_rules! parts {
             C: Command,
         {
             let key = key.into();
-            let call =
-                move |cx: &SideEffectContext| Ok(cx.entity::<F>(&key)?.tell_as(command, true)?);
+            let call = move |cx: &SideEffectContext| {
+                Ok(cx.entity::<F>(&key)?.tell_as(command, Source::Send)?)
+            };
             self.effect.after.side(SideEffect::Call(Box::new(call)));
             self
         }

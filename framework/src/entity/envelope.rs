@@ -15,7 +15,7 @@ use crate::{
         context::Context,
         effect::{Effect, Handle, Redo, ReplySource},
         erased::{DynEntity, DynState},
-        erased_effect::{BoxEnvelope, Envelope, ErasedEffect, Options, Sent},
+        erased_effect::{BoxEnvelope, Envelope, ErasedEffect, Options, Sent, Source},
         error::AskError,
         rejection::Rejection,
         request::{Fields, is_error},
@@ -183,7 +183,7 @@ pub(crate) fn unattended<E: Handle<C>, C: Command>(command: C, options: Options)
 
 /// Wraps a timer's command.
 pub(crate) fn timed<E: Handle<C>, C: Command>(command: C) -> BoxEnvelope {
-    Delivery::<E, C>::boxed(command, Options { timer: true, ..Options::default() }, None)
+    Delivery::<E, C>::boxed(command, Source::Timer.into(), None)
 }
 
 impl<E: Handle<C>, C: Command> Delivery<E, C> {

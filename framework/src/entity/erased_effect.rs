@@ -35,9 +35,30 @@ use crate::{
 /// An error returned by a side effect. It is only logged.
 pub type BoxError = Box<dyn Error + Send + Sync>;
 
-/// The options that a caller set on a command.
+/// Where a command comes from, and how it was sent.
+#[derive(Debug, Clone, Default)]
+pub(crate) enum Source {
+    /// A caller that waits for the reply.
+    #[default]
+    Ask,
+    /// A caller's `tell`.
+    Tell,
+    /// An effect's `send` on this node, which is a `tell` that no caller could retry.
+    Send,
+    /// An ask that has arrived from a client.
+    ClientAsk,
+    /// A `tell` that has arrived from a client.
+    ClientTell,
+    /// One of the entity's timers.
+    Timer,
+    /// Durable work, such as a delivery or a reminder, which is retried until it is handled.
+    Durable(Box<Origin>),
+}
+
+/// A command's source, and the options that its caller set.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Options {
+    pub(crate) source: Source,
     pub(crate) request_id: Option<RequestId>,
     pub(crate) expected_revision: Option<Seq>,
     /// When the command arrived on this node, if its latency is measured.
@@ -46,33 +67,50 @@ pub(crate) struct Options {
     pub(crate) lease_read: bool,
     /// The command is not started after this instant.
     pub(crate) deadline: Option<Instant>,
-    /// Whether it was sent with `tell`.
-    pub(crate) is_tell: bool,
-    /// Whether it is an effect's `send`, which has no caller that could retry it.
-    pub(crate) is_send: bool,
     /// Set if the command was admitted in its sender's order, which happens only in a cluster.
     pub(crate) ticket: Option<Arc<Ticket>>,
-    /// Whether it is a timer's command.
-    pub(crate) timer: bool,
-    /// Whether a client sent it, so that no node has counted it against its tenant's rate limit.
-    pub(crate) from_client: bool,
-    /// The command's source, if that is not a caller.
-    pub(crate) origin: Option<Box<Origin>>,
     pub(crate) metadata: Metadata,
     /// When the reply to a write is sent.
     pub(crate) ack: Ack,
 }
 
+impl From<Source> for Options {
+    fn from(source: Source) -> Self {
+        Self { source, ..Self::default() }
+    }
+}
+
 impl Options {
+    /// Returns the options of durable work.
+    pub(crate) fn durable(origin: Origin, metadata: Metadata) -> Self {
+        Self { metadata, ..Source::Durable(Box::new(origin)).into() }
+    }
+
+    /// Returns the identity of durable work.
+    pub(crate) fn origin(&self) -> Option<&Origin> {
+        if let Source::Durable(origin) = &self.source { Some(origin) } else { None }
+    }
+
+    pub(crate) fn is_tell(&self) -> bool {
+        matches!(self.source, Source::Tell | Source::Send | Source::ClientTell)
+    }
+
+    /// Returns whether a client sent it, so that no node has counted it against its tenant's rate
+    /// limit.
+    pub(crate) fn is_from_client(&self) -> bool {
+        matches!(self.source, Source::ClientAsk | Source::ClientTell)
+    }
+
     /// Returns whether anyone receives the reply. The sender of a delivery does not always.
     pub(crate) fn wants_reply(&self) -> bool {
-        !self.is_tell && !self.timer && self.origin.as_ref().is_none_or(|it| it.wants_reply())
+        matches!(self.source, Source::Ask | Source::ClientAsk)
+            || self.origin().is_some_and(Origin::wants_reply)
     }
 
     /// Returns whether the caller has stopped waiting. A delivery never expires: its sender retries
     /// until it has a reply, and accepts the reply to an earlier attempt.
     pub(crate) fn is_expired(&self, now: Instant) -> bool {
-        self.origin.is_none() && self.deadline.is_some_and(|deadline| deadline <= now)
+        self.origin().is_none() && self.deadline.is_some_and(|deadline| deadline <= now)
     }
 
     /// Returns whether the command must not be handled, because it would overtake a `tell` that
@@ -83,7 +121,7 @@ impl Options {
 
     /// Records that a `tell` goes back to its sender, which revokes the rest of its round.
     pub(crate) fn note_return(&self) {
-        if let Some(ticket) = self.ticket.as_ref().filter(|_| self.is_tell) {
+        if let Some(ticket) = self.ticket.as_ref().filter(|_| self.is_tell()) {
             ticket.revoked.store(true, SeqCst);
         }
     }
@@ -160,8 +198,7 @@ pub(crate) trait Envelope: Send {
     /// such a command, and it counts against none, because the capacity that it would wait for may
     /// be held by work that waits for it.
     fn is_accepted_work(&self) -> bool {
-        let options = self.options();
-        options.origin.is_some() || options.timer || self.is_wake()
+        matches!(self.options().source, Source::Durable(_) | Source::Timer) || self.is_wake()
     }
 
     /// Returns whether its reply is encoded, so that sending it runs none of the application's code.

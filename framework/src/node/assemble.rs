@@ -8,7 +8,6 @@ use std::{
 
 use duractor_journal::{
     Env, Journal, JournalError, LogConfig, LogJournal, ShardId, encryption::Keyring,
-    shard_map::PerShard,
 };
 use duractor_snapshot::{RedbSnapshots, SnapshotOptions, SnapshotStore};
 use futures_util::future::join;
@@ -20,18 +19,17 @@ use super::{
     stamp::{self, Stamp},
 };
 use crate::{
-    cluster::{Cluster, HandoffHooks, SNAPSHOTS},
+    cluster::{HandoffHooks, SNAPSHOTS},
     entity::{context::Kinds, erased::erase},
     runtime::{
         error::NodeError,
-        handoff::Entities,
+        handoff::Hooks,
         inbound::CommandDispatcher,
         mailbox::EntityRegistry,
         metrics::Metrics,
-        node_context::{AllKinds, DynRegistry, NodeContext},
+        node_context::{DynRegistry, Entities, NodeContext, Shards},
         ownership_watcher::OwnershipWatcher,
         service::{Declarations, Services, Startup},
-        split::SplitRules,
         supervisor::{Root, keep, start_root, start_supervisor},
         wakeups::{WakeupIndex, Wakeups, empty_index_epoch, run_wakeups},
     },
@@ -141,11 +139,12 @@ pub(super) async fn assemble(
     let mut kinds: Kinds = HashMap::new();
     let mut all: Vec<Arc<dyn DynRegistry>> = Vec::new();
     let mut sweep = IDLE_SWEEP_INTERVAL;
-    let wakeup_index = EntityRegistry::new(erase(Arc::new(WakeupIndex)), shared.clone());
+    let registry = |entity| EntityRegistry::new(entity, shared.clone(), &startup.catalog);
+    let wakeup_index = registry(erase(Arc::new(WakeupIndex)));
     kinds.insert(TypeId::of::<WakeupIndex>(), wakeup_index.clone());
     all.push(wakeup_index.clone());
     for kind in declared.kinds {
-        let registry = EntityRegistry::new(kind.entity, shared.clone());
+        let registry = registry(kind.entity);
         sweep = sweep.min(registry.settings().idle_timeout / 4).max(Duration::from_millis(10));
         kinds.insert(kind.id, registry.clone());
         all.push(registry);
@@ -153,29 +152,39 @@ pub(super) async fn assemble(
     let kinds = Arc::new(kinds);
     let all = Arc::new(all);
     let wakeups = Wakeups::new(&shared, &wakeup_index, &all);
-    // These are set only here.
-    let _ = shared.kinds.set(Arc::downgrade(&kinds));
-    let _ = shared.all_kinds.set(Arc::downgrade(&all));
     let dispatcher =
         CommandDispatcher { shared: Arc::downgrade(&shared), handlers: declared.handlers };
     let host: Arc<dyn Host> = Arc::new(dispatcher);
-    let _ = shared.host.set(host.clone());
-    if !startup.quiet {
-        let _ = shared.wakeups.set(wakeups.clone());
-    }
     let metrics =
         Arc::new(Metrics::new(shared.clone(), all.clone(), cluster.clone(), declared.metrics));
     let root = start_root(shared.clone(), all.clone(), metrics.clone(), sweep).await?;
-    // Register the hooks before starting anything that must stop when its shard moves to another
-    // node.
-    if let Some(cluster) = &cluster {
-        occupy(cluster, &shared, declared.split);
-    }
-    let watcher = match follow(&shared, &root, &all).await {
+    let follow = async {
+        let (shards, messages) = Shards::new();
+        let hooks: Arc<dyn HandoffHooks> = Arc::new(Hooks::new(&shared, declared.split));
+        let entities = Entities {
+            kinds: Arc::downgrade(&kinds),
+            all_kinds: Arc::downgrade(&all),
+            host: host.clone(),
+            wakeups: (!startup.quiet).then(|| wakeups.clone() as _),
+            supervisor: start_supervisor(&root).await?,
+            shards,
+            _handoff_hooks: hooks.clone(),
+        };
+        shared.entities.get_or_init(|| entities);
+        // Register the hooks before starting anything that must stop when its shard moves to
+        // another node.
+        if let Some(cluster) = &cluster {
+            cluster.measure(Arc::downgrade(&shared.load));
+            cluster.install_hooks(Arc::downgrade(&hooks));
+        }
+        shared.journal.enable_early_elections();
+        Ok(OwnershipWatcher::start(shared.clone(), all.clone(), messages).await?)
+    };
+    let watcher = match follow.await {
         Ok(watcher) => watcher,
         Err(error) => {
             let _ = root.stop_and_wait(None, None).await;
-            shared.failing.notify_one();
+            shared.status.failing.notify_one();
             return Err(error);
         }
     };
@@ -238,7 +247,7 @@ impl Running {
 impl Drop for Running {
     /// Frees the entities if the runtime ends without a shutdown, which would have freed them.
     fn drop(&mut self) {
-        if !self.0.shared.is_closing() {
+        if !self.0.shared.status.is_closing() {
             self.0.forget_all();
         }
     }
@@ -272,27 +281,4 @@ async fn start_services(
         service.start(startup, root).await?;
     }
     Ok(())
-}
-
-/// Registers the hooks through which the cluster consults this node's entities before it changes a
-/// group that this node leads.
-fn occupy(cluster: &Cluster, shared: &Arc<NodeContext>, split: SplitRules) {
-    cluster.measure(Arc::downgrade(&shared.load));
-    let hooks: Arc<dyn HandoffHooks> = Arc::new(Entities::new(shared, split));
-    cluster.install_hooks(Arc::downgrade(&hooks));
-    // This is set only here.
-    let _ = shared.handoff_hooks.set(hooks);
-}
-
-/// Starts the entities' supervisor, and claims the shards that this node leads.
-async fn follow(
-    shared: &Arc<NodeContext>,
-    root: &Root,
-    kinds: &AllKinds,
-) -> Result<OwnershipWatcher, NodeError> {
-    // These are set only here.
-    let _ = shared.supervisor.set(start_supervisor(root).await?);
-    let _ = shared.shards.set(PerShard::default());
-    shared.journal.enable_early_elections();
-    Ok(OwnershipWatcher::start(shared.clone(), kinds.clone()).await?)
 }

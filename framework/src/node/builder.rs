@@ -12,6 +12,7 @@ use duractor_journal::{
 };
 use duractor_snapshot::SnapshotStore;
 use futures_util::{FutureExt, future::BoxFuture};
+use tokio::runtime::Handle;
 
 use self::join::{ClusterSetup, wait_ready};
 use super::{
@@ -23,6 +24,7 @@ use crate::{
     cluster::{
         Cluster,
         data_dir::database,
+        model::load::Load,
         restoring::{IfEmpty, Restorer, restore_if_empty},
     },
     config::{Config, TenantsSection},
@@ -30,7 +32,7 @@ use crate::{
     runtime::{
         error::NodeError,
         kind::{self, Kind},
-        node_context::NodeContext,
+        node_context::{Capacity, NodeContext, Releases, Status, Time},
         service::{Declarations, Service, Services, Startup},
     },
     services,
@@ -38,7 +40,7 @@ use crate::{
         router::Router,
         snapshot_replication::{SnapshotReplicator, Voters},
     },
-    support::task::or_undo,
+    support::{handover::Handover, task::or_undo},
 };
 
 impl Node {
@@ -357,10 +359,10 @@ impl NodeBuilder {
             stores(self.journal, snapshots, &self.dir, &self.env, (log, memory_limit)).await?;
         self.services.0.extend(stamp.map(|stamp| Box::new(stamp) as Box<dyn Service>));
         let transport = self.replicas.as_ref().map(|(transport, _)| transport.clone());
-        let (remote, listening) = match self.replicas {
-            None => ((None, None), None),
+        let (replicator, router, listening) = match self.replicas {
+            None => (None, None, None),
             // Every node reads the same snapshots.
-            Some(_) if database.is_some() => ((None, self.router), None),
+            Some(_) if database.is_some() => (None, self.router, None),
             Some((transport, voters)) => {
                 let clients = take(&mut self.declared.client_commands);
                 let start =
@@ -373,25 +375,43 @@ impl NodeBuilder {
                     snapshots.clone(),
                     &self.env,
                 );
-                ((Some(replicas), Some(router)), Some(task))
+                (Some(replicas), Some(router), Some(task))
             }
         };
         let admission = self.declared.admission.take().expect("a service declares the admission");
-        let mirror = self.cluster.as_ref().map(Cluster::mirror).unwrap_or_default();
-        let shared = NodeContext::new(
-            (self.env, self.tracer),
-            (journal.clone(), mirror),
-            snapshots.clone(),
-            keyring,
-            remote,
-            (take(&mut self.declared.states), admission),
-            (self.recoveries, self.max_open),
-        );
+        let capacity = Capacity::new(self.recoveries, self.max_open);
         let configured = self.cluster.as_ref().map(|cluster| &cluster.config().tenants);
         if let Some(limits) = self.tenants.as_ref().or(configured) {
-            shared.tenant_limiter.configure(limits);
+            capacity.tenant_limiter.configure(limits);
         }
-        shared.memory.set_limit(memory_limit.unwrap_or(0));
+        capacity.memory.set_limit(memory_limit.unwrap_or(0));
+        let shared = Arc::new(NodeContext {
+            time: Time::new(&self.env),
+            env: self.env,
+            runtime: Handle::current(),
+            journal: journal.clone(),
+            map: journal.shard_map(),
+            snapshots: snapshots.clone(),
+            replicator,
+            router,
+            limits: journal.limits(),
+            keyring,
+            feeds: Arc::default(),
+            write_gate: Default::default(),
+            commits: Handover::new(Handle::current(), |job: Box<dyn FnOnce() + Send>| job()),
+            lineage: Default::default(),
+            mirror: self.cluster.as_ref().map(Cluster::mirror).unwrap_or_default(),
+            admission,
+            states: take(&mut self.declared.states),
+            load: Arc::new(Load::new(journal.shard_map())),
+            tracer: self.tracer,
+            capacity,
+            releases: Releases::new(),
+            observed: Default::default(),
+            status: Status::default(),
+            entities: Default::default(),
+            node: Default::default(),
+        });
         let startup = Startup {
             shared,
             cluster: self.cluster,
@@ -399,6 +419,7 @@ impl NodeBuilder {
             dir: self.dir,
             quiet: self.quiet,
             shapes: take(&mut self.declared.shapes),
+            catalog: Default::default(),
             tasks: listening.into_iter().collect(),
         };
         let started = assemble(startup, self.declared, self.services, self.shutdown_timeout).await;

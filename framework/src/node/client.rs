@@ -34,7 +34,7 @@ use crate::{
         caller::{Recipient, TryAsk},
         command_set::check_known,
         effect::Handle,
-        erased_effect::Options,
+        erased_effect::{Options, Source},
         error::AskError,
         event_sourced::EventSourced,
         metadata::Metadata,
@@ -338,7 +338,7 @@ impl<E: EventSourced> ClientRef<E> {
         check_known::<E, C>()?;
         let inner = &self.client.inner;
         let payload = command.encode_oldest().map_err(AskError::Codec)?;
-        let mut options = Options { is_tell: true, ..Options::default() };
+        let mut options = Options::from(Source::Tell);
         options.metadata.join_current_trace(inner.tracer.get());
         let check = inner.clone().precondition(&self.id, E::KIND, CommandLayout::of::<C>());
         inner.router.tell(&Outgoing::of::<C>(&self.id, &payload, &options), MAX_TELLS, Some(check))

@@ -83,7 +83,7 @@ impl Node {
         loop {
             match self.erasure_status(entity).await {
                 Ok(Some(ErasureStatus { purged: None, .. })) => {}
-                Err(error) if error.is_transient() => self.shared.check_open()?,
+                Err(error) if error.is_transient() => self.shared.status.check_open()?,
                 done => return done,
             }
             sleep(POLL_INTERVAL).await;

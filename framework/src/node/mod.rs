@@ -300,7 +300,7 @@ impl Node {
     /// Returns the counts of command outcomes so far.
     #[must_use]
     pub fn command_stats(&self) -> CommandStats {
-        self.shared.counters.counts()
+        self.shared.observed.counters.counts()
     }
 
     /// Returns the current values of the node's metrics, ordered by name. In a cluster, all of them
@@ -322,7 +322,7 @@ impl Node {
     /// Returns a sample of the commands that this node has recently completed or rejected.
     #[must_use]
     pub fn recent_commands(&self) -> RecentCommands {
-        self.shared.recent.report()
+        self.shared.observed.recent.report()
     }
 
     /// Returns the number of entities of a kind that are in memory.
@@ -380,7 +380,7 @@ impl Node {
     async fn shutdown_inner(&self) -> Result<(), NodeError> {
         self.lifecycle.begin_stop();
         let (began, half) = (Instant::now(), self.shutdown_timeout / 2);
-        if self.shared.check_open().is_ok() {
+        if self.shared.status.check_open().is_ok() {
             for service in &self.services.0 {
                 service.drain(half.saturating_sub(began.elapsed())).await;
             }
@@ -392,7 +392,7 @@ impl Node {
         let started = Instant::now();
         let finish = remaining / 2;
         let endings = self.end_singletons(finish);
-        let is_open = self.shared.check_open().is_ok();
+        let is_open = self.shared.status.check_open().is_ok();
         if let (Some(cluster), true) = (&self.cluster, is_open) {
             cluster.step_down_as_configured().await;
         }
@@ -412,13 +412,13 @@ impl Node {
         if let Some(router) = router {
             router.flush().await;
         }
-        if self.shared.close() {
+        if self.shared.status.close() {
             tracing::info!("the node is shutting down");
         }
         // No singleton can start once the node is closed.
         drop(endings);
         self.close_all(false);
-        if !self.shared.quiet(left).await {
+        if !self.shared.status.quiet(left).await {
             tracing::warn!(
                 "commands did not finish within the shutdown timeout; rejecting the rest"
             );
@@ -445,7 +445,7 @@ impl Node {
     }
 
     async fn finish_services(&self, limit: Duration) -> Result<(), NodeError> {
-        if self.shared.was_killed() {
+        if self.shared.status.was_killed() {
             return Ok(());
         }
         for service in &self.services.0 {
@@ -471,7 +471,7 @@ impl Node {
     /// their next `await`, while tasks that the application spawned keep running. The journal and
     /// the snapshot store stay open.
     pub async fn kill(&self) {
-        self.shared.kill();
+        self.shared.status.kill();
         let _ = self.root.kill_and_wait(None).await;
         self.close_all(true);
         self.forget_all();

@@ -26,7 +26,7 @@ const ATTACH_GRACE: Duration = Duration::from_secs(10);
 
 /// Returns the memory as the node's budget measures it.
 pub fn memory(node: &Node) -> Option<Memory> {
-    node.shared.memory.measure(&*node.env().offload)
+    node.shared.capacity.memory.measure(&*node.env().offload)
 }
 
 /// Lists the problems that the node knows of at first hand.
@@ -120,7 +120,7 @@ impl Node {
     ///
     /// Returns [`AskError::Unavailable`] if a member runs an older release.
     pub fn check_level(&self, level: u16) -> Result<(), AskError> {
-        self.shared.check_level(level)
+        self.shared.releases.check_level(level)
     }
 
     /// Returns the keys with which the node encrypts its data, or `None` if encryption is off.
@@ -140,8 +140,7 @@ impl Node {
     }
 
     pub(crate) fn pause_polling(&self, time: Duration) {
-        let until = self.shared.millis(Instant::now() + time);
-        self.shared.polling_paused_until.store(until, SeqCst);
+        self.shared.time.pause_polling(time);
     }
 
     /// Returns the node's encryption keys, and how many of its files need each of them.
@@ -168,7 +167,7 @@ impl Node {
     ///
     /// Returns [`AskError::ShuttingDown`], or the failure that stopped the node.
     pub fn check_running(&self) -> Result<(), AskError> {
-        self.shared.check_open()?;
+        self.shared.status.check_open()?;
         self.lifecycle.stopping.get().map_or(Ok(()), |()| Err(AskError::ShuttingDown))
     }
 

@@ -18,7 +18,8 @@ use crate::{
 /// Lists a node's problems. It does no I/O, and the texts have no payloads.
 pub(super) fn list(shared: &Arc<NodeContext>, cluster: Option<&Cluster>) -> Vec<String> {
     let mut all = cluster.map_or_else(|| of_standalone_log(shared), |it| it.status().problems);
-    all.extend(shared.memory.problem(shared.millis(Instant::now()), &*shared.env.offload));
+    let uptime = shared.time.millis(Instant::now());
+    all.extend(shared.capacity.memory.problem(uptime, &*shared.env.offload));
     all.extend(shared.journal.tier().into_iter().flat_map(|tier| tier.status().problems));
     let of_backups = archiver(shared).into_iter().flat_map(|it| it.problems());
     all.extend(of_backups.map(|problem| format!("backups: {problem}")));

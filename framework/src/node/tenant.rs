@@ -44,7 +44,7 @@ impl Node {
 
     /// Replaces the tenants' rate limits on this node.
     pub fn set_tenant_limits(&self, limits: &TenantsSection) {
-        self.shared.tenant_limiter.configure(limits);
+        self.shared.capacity.tenant_limiter.configure(limits);
     }
 
     /// Returns a handle that addresses this tenant wherever a node addresses the default tenant or

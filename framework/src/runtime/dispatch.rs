@@ -48,7 +48,7 @@ pub(crate) async fn dispatch(
     options: Options,
     tries: (bool, Instant),
 ) -> Result<Bytes, AskError> {
-    if let Some(Origin::Delivery { from: sender, .. }) = options.origin.as_deref() {
+    if let Some(Origin::Delivery { from: sender, .. }) = options.origin() {
         check_delivery(sender, to, call)?;
     }
     Ok(EncodedCommand::new(shared, to, call, options, tries).run().await?.0)
@@ -120,7 +120,9 @@ impl<'a> EncodedCommand<'a> {
             loop {
                 match self.attempt().await {
                     Ok(reply) => return Ok((reply, self.way.unknown())),
-                    Err(error) => self.way.failed(error, || self.shared.closed_error()).await?,
+                    Err(error) => {
+                        self.way.failed(error, || self.shared.status.closed_error()).await?
+                    }
                 }
             }
         })
@@ -147,7 +149,7 @@ impl<'a> EncodedCommand<'a> {
         let (reply, receiver) = RemoteReply::channel(self.to.clone());
         let Call { command, version, payload } = self.call.clone();
         let (entity, options) = (self.to.clone(), self.options.clone());
-        let host = self.shared.host.get().ok_or(AskError::ShuttingDown)?;
+        let host = &self.shared.entities.get().ok_or(AskError::ShuttingDown)?.host;
         host.inbound(InboundCommand { entity, command, version, payload, options, reply });
         await_reply(receiver, self.to, self.deadline).await
     }

@@ -17,7 +17,7 @@ use crate::{
         context::{Kinds, SideEffectContext},
         effect::Handle,
         envelope::{asked, into_reply, unattended},
-        erased_effect::Options,
+        erased_effect::{Options, Source},
         error::AskError,
         event_sourced::EventSourced,
         metadata::Metadata,
@@ -184,17 +184,17 @@ impl<E: EventSourced> EntityRef<E> {
     where
         E: Handle<C>,
     {
-        self.tell_as(command, false)
+        self.tell_as(command, Source::Tell)
     }
 
     /// Sends a `tell`, or the command of an effect's `send`.
-    pub(crate) fn tell_as<C: Command>(&self, command: C, is_send: bool) -> Result<(), AskError>
+    pub(crate) fn tell_as<C: Command>(&self, command: C, source: Source) -> Result<(), AskError>
     where
         E: Handle<C>,
     {
         check_known::<E, C>()?;
         self.admit()?;
-        let mut options = Options { is_tell: true, is_send, ..Options::default() };
+        let mut options = Options::from(source);
         join_current_trace(&self.kind, &self.id, &mut options);
         let Some(router) = &self.kind.shared.router else {
             let (command, ..) = transmitted(&command).map_err(AskError::Codec)?;
@@ -585,7 +585,7 @@ impl<E: Handle<C>, C: Command> IntoFuture for AskStale<E, C> {
         let deadline = deadline(timeout);
         Box::pin(async move {
             check_known::<E, C>()?;
-            admitted.and_then(|()| kind.shared.check_open())?;
+            admitted.and_then(|()| kind.shared.status.check_open())?;
             let shard = kind.shared.map.of(&id);
             if !kind.shared.journal.has_replica(shard) {
                 return Err(AskError::unavailable(shard, "this node has no replica of the shard"));

@@ -31,21 +31,21 @@ use crate::{
 const LEADER_REPORT_DELAY: Duration = Duration::from_millis(20);
 
 /// The cluster's view of a node's entities.
-pub(crate) struct Entities {
+pub(crate) struct Hooks {
     shared: Weak<NodeContext>,
     split: SplitRules,
     /// The number of handoffs so far.
     handoffs: AtomicU64,
 }
 
-impl Entities {
+impl Hooks {
     pub(crate) fn new(shared: &Arc<NodeContext>, split: SplitRules) -> Self {
         Self { shared: Arc::downgrade(shared), split, handoffs: AtomicU64::new(0) }
     }
 
     /// Returns the node's context, unless the node is shutting down.
     fn shared(&self) -> Option<Arc<NodeContext>> {
-        self.shared.upgrade().filter(|shared| shared.closed_error().is_none())
+        self.shared.upgrade().filter(|shared| shared.status.closed_error().is_none())
     }
 
     /// Asks the next owner to preload the most-used entities, so that they start quickly there.
@@ -54,7 +54,7 @@ impl Entities {
         if to == router.me() {
             return;
         }
-        let millis = shared.millis(Instant::now());
+        let millis = shared.time.millis(Instant::now());
         let hottest = kinds.iter().map(|kind| kind.hottest(shard, millis, MAX_PRELOAD));
         let mut hottest: Vec<_> = hottest.flatten().collect();
         hottest.sort_by_key(|hot| std::cmp::Reverse(hot.0));
@@ -65,7 +65,7 @@ impl Entities {
     }
 }
 
-impl HandoffHooks for Entities {
+impl HandoffHooks for Hooks {
     fn prepare(
         self: Arc<Self>,
         shard: ShardId,
@@ -140,13 +140,13 @@ impl HandoffHooks for Entities {
 
     fn set_mixed(&self, mixed: bool) {
         if let Some(shared) = self.shared.upgrade() {
-            shared.mixed_versions.store(mixed, Relaxed);
+            shared.releases.are_mixed.store(mixed, Relaxed);
         }
     }
 
     fn set_level(&self, level: u16) {
         if let Some(shared) = self.shared.upgrade() {
-            shared.level.store(level, Relaxed);
+            shared.releases.level.store(level, Relaxed);
         }
     }
 }

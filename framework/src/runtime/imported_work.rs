@@ -76,7 +76,7 @@ pub(crate) async fn check(
 
 /// Returns whether the cluster can have imported work, and may change its pause.
 fn applies(shared: &NodeContext) -> bool {
-    shared.check_level(LEVEL).is_ok() && shared.admission.is_active()
+    shared.releases.check_level(LEVEL).is_ok() && shared.admission.is_active()
 }
 
 pub(crate) async fn is_paused(shared: &Arc<NodeContext>) -> Result<bool, AskError> {

@@ -63,7 +63,7 @@ impl Host for CommandDispatcher {
     }
 
     fn is_closed(&self) -> bool {
-        self.shared.upgrade().is_none_or(|shared| shared.closed_error().is_some())
+        self.shared.upgrade().is_none_or(|shared| shared.status.closed_error().is_some())
     }
 
     fn inbound(&self, inbound: InboundCommand) {
@@ -85,7 +85,7 @@ impl Host for CommandDispatcher {
         }
         let Some(inbound) = check_address(&shared, inbound) else { return };
         let service = self.handlers.commands.iter().find(|(name, ..)| *name == inbound.command);
-        if inbound.options.from_client
+        if inbound.options.is_from_client()
             && service.is_none_or(|(_, limit, _)| *limit == RateLimit::Counted)
             && let Err(error) = shared.admit_caller(&inbound.entity, 1)
         {

@@ -1,4 +1,4 @@
-//! What a node keeps track of for operators: quarantines, prepared entities and deletions.
+//! What a node keeps track of for operators: commands, quarantines, transactions and deletions.
 
 use std::sync::{
     Arc,
@@ -9,13 +9,20 @@ use duractor_journal::{EntityId, Timestamp};
 
 use crate::{
     entity::txn::TxId,
-    runtime::readers::Readers,
+    runtime::{
+        command_counters::CommandCounters, quarantine_log::QuarantineLog, readers::Readers,
+        recent_commands::Sampler, watchdog::Watchdog,
+    },
     support::listing::{Listed, Listing},
 };
 
 /// A node's tables and counters. Nothing here is stored.
 #[derive(Default)]
 pub(crate) struct Observed {
+    pub(crate) counters: CommandCounters,
+    pub(crate) recent: Sampler,
+    pub(crate) watchdog: Arc<Watchdog>,
+    pub(crate) quarantine_log: QuarantineLog,
     pub(crate) quarantined: Arc<Listing<EntityId, (Arc<str>, Timestamp)>>,
     /// The entities that wait for a transaction's decision, and since when this node knows it.
     pub(crate) prepared: Arc<Listing<EntityId, (TxId, Timestamp)>>,

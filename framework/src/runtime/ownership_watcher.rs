@@ -55,10 +55,8 @@ impl OwnershipWatcher {
     pub(crate) async fn start(
         shared: Arc<NodeContext>,
         kinds: AllKinds,
+        message: mpsc::UnboundedReceiver<OwnershipMessage>,
     ) -> Result<OwnershipWatcher, JournalError> {
-        let (sender, message) = mpsc::unbounded_channel();
-        // Cannot fail: this is the only place that sets it.
-        let _ = shared.watcher.set(sender);
         let shards = shared.journal.shards();
         let ownerships = shared.journal.ownerships();
         let (claims, last, handoffs, eviction_lock) = Default::default();

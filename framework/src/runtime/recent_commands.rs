@@ -71,12 +71,14 @@ struct Kept {
     previous: Vec<SampledCommand>,
 }
 
-impl Sampler {
-    pub(crate) fn new() -> Self {
+impl Default for Sampler {
+    fn default() -> Self {
         let (window, seen, halvings, kept) = Default::default();
         Self { start: Instant::now(), window, seen, halvings, kept }
     }
+}
 
+impl Sampler {
     /// Counts a command that has ended at `now`.
     pub(crate) fn record(
         &self,
@@ -159,7 +161,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn flood_of_fast_commands_is_estimated_and_hides_no_slow_or_failed_one() {
-        let sampler = Sampler::new();
+        let sampler = Sampler::default();
         record(&sampler, "slow", 500, None);
         record(&sampler, "failing", 0, Some(Rejection::Busy));
         for n in 0..100_000 {

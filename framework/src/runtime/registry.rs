@@ -48,7 +48,7 @@ impl EntityRegistry {
     ) -> Result<(), RejectedCommand> {
         self.shared.check_memory();
         loop {
-            if let Err(error) = self.shared.check_open() {
+            if let Err(error) = self.shared.status.check_open() {
                 return Err(RejectedCommand { error, envelope });
             }
             match self.mailbox(id).push(envelope)? {
@@ -237,7 +237,7 @@ impl DynRegistry for EntityRegistry {
             };
         }
         let reply = or_stored_reply(&self.shared.journal, &entity, &options, reply);
-        let reply = match options.origin.as_deref().cloned() {
+        let reply = match options.origin().cloned() {
             Some(origin) => recall_if_undecodable(&self, &entity, origin, reply),
             None => reply,
         };
@@ -364,7 +364,7 @@ impl DynRegistry for EntityRegistry {
 impl NodeContext {
     /// Returns the registry of a kind, if this node has registered it.
     pub(crate) fn registry(&self, kind: &str) -> Option<Arc<EntityRegistry>> {
-        let kinds = self.kinds.get()?.upgrade()?;
+        let kinds = self.entities.get()?.kinds.upgrade()?;
         let mut all = kinds.values().filter_map(|it| it.clone().downcast::<EntityRegistry>().ok());
         all.find(|registry| registry.rules.entity.kind() == kind)
     }

@@ -175,7 +175,7 @@ async fn execute(
         }
         Backlog::NAME => {
             Backlog::decode(version, payload).map_err(AskError::Codec)?;
-            encode_reply::<Backlog>(&shared.backlogs.source_of_local(&entity))
+            encode_reply::<Backlog>(&shared.capacity.backlogs.source_of_local(&entity))
         }
         _ => {
             Release::decode(version, payload).map_err(AskError::Codec)?;

@@ -121,8 +121,9 @@ fn admit(
         Some((router, shard)) if !kind.owns(shard) => Owner::Remote(router.known(shard)),
         _ => Owner::Local,
     };
-    let admitted = shared.shedder.admit(owner, times).map_err(|open| AskError::NodeBusy { open });
-    admitted.inspect_err(|error| shared.counters.refuse(error))
+    let admitted =
+        shared.capacity.shedder.admit(owner, times).map_err(|open| AskError::NodeBusy { open });
+    admitted.inspect_err(|error| shared.observed.counters.refuse(error))
 }
 
 /// Adds the caller's trace context to a command for one of the application's entities.
@@ -158,7 +159,7 @@ impl<'a> Waiting<'a> {
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         if let Some(kind) = self.0 {
-            kind.shared.counters.ask_dropped();
+            kind.shared.observed.counters.ask_dropped();
         }
     }
 }
@@ -184,7 +185,7 @@ fn receive<E: Handle<C>, C: Command>(
         Err(error) => Err(error),
     };
     if let Err(error) = &reply {
-        kind.shared.counters.ask_failed(error);
+        kind.shared.observed.counters.ask_failed(error);
     }
     reply
 }
@@ -237,7 +238,9 @@ impl Routed {
             };
             match result {
                 Ok(reply) => return Ok(reply),
-                Err(error) => self.way.failed(error, || self.to.kind.shared.closed_error()).await?,
+                Err(error) => {
+                    self.way.failed(error, || self.to.kind.shared.status.closed_error()).await?
+                }
             }
         }
     }

@@ -12,7 +12,7 @@ use futures_util::{FutureExt, future::BoxFuture};
 use crate::{
     cluster::{Cluster, model::readiness::NotReady},
     codec::{
-        catalog::Declared,
+        catalog::{Catalog, Declared},
         command::{Command, encode_reply},
     },
     config::Config,
@@ -202,6 +202,8 @@ pub(crate) struct Startup {
     pub(crate) quiet: bool,
     /// The shapes of the application's types.
     pub(crate) shapes: Vec<Declared>,
+    /// The shapes that are recorded, including this node's, once the services are prepared.
+    pub(crate) catalog: Catalog,
     /// The tasks that were spawned before the root actor, which will keep them.
     pub(crate) tasks: Vec<AbortOnDrop>,
 }

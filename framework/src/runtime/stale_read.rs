@@ -22,7 +22,7 @@ impl NodeContext {
             leader.zip(self.router.as_ref()).is_some_and(|(it, router)| router.is_linked(it))
         };
         command == StaleRead::NAME
-            && self.check_open().is_ok()
+            && self.status.check_open().is_ok()
             && self.journal.has_replica(shard)
             && !has_owner()
     }

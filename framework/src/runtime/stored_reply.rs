@@ -29,7 +29,7 @@ pub(crate) fn or_stored_reply(
     reply: RemoteReply,
 ) -> RemoteReply {
     let (Some(Origin::Delivery { from, number, wants_reply: true, .. }), Some(deadline)) =
-        (options.origin.as_deref(), options.deadline)
+        (options.origin(), options.deadline)
     else {
         return reply;
     };

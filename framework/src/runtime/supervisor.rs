@@ -107,14 +107,14 @@ impl RootActor {
         let shared = self.shared.clone();
         let watcher = myself.clone();
         let watching = spawn(Box::pin(async move {
-            shared.failing.notified().await;
+            shared.status.failing.notified().await;
             // This fails only if the node is already down.
             let _ = watcher.cast(RootMessage::Failed);
         }));
         let shared = self.shared.clone();
         let sweeping = spawn(Box::pin(async move {
             loop {
-                tokio::time::sleep(sweep.max(shared.polling_pause())).await;
+                tokio::time::sleep(sweep.max(shared.time.polling_pause())).await;
                 let _ = myself.cast(RootMessage::Sweep);
             }
         }));
@@ -129,10 +129,10 @@ impl RootActor {
     ) -> Result<(), ActorProcessingErr> {
         match message {
             RootMessage::Sweep => {
-                let now = self.shared.millis(tokio::time::Instant::now());
+                let now = self.shared.time.millis(tokio::time::Instant::now());
                 self.shared.check_memory();
                 self.kinds.iter().for_each(|kind| kind.sweep(now));
-                self.shared.clock_watch.check(&*self.shared.env.clock);
+                self.shared.time.clock_watch.check(&*self.shared.env.clock);
                 // With short idle timeouts, sweeps run many times per second.
                 if now >= self.next_publish_ms.load(Relaxed) {
                     self.next_publish_ms.store(now + METRICS_INTERVAL_MS, Relaxed);
@@ -165,7 +165,7 @@ pub(crate) async fn start_root(
     metrics: Arc<Metrics>,
     sweep: Duration,
 ) -> Result<Root, NodeError> {
-    let _watchdog = shared.watchdog.start(&shared.env);
+    let _watchdog = shared.observed.watchdog.start(&shared.env);
     let actor = RootActor { shared, kinds, metrics, next_publish_ms: AtomicU64::new(0), _watchdog };
     let (root, _) = Actor::spawn(None, actor, sweep).await.map_err(spawn_error)?;
     Ok(root)

@@ -13,7 +13,9 @@ use crate::{
     entity::{
         context::Context,
         erased::{DynEntity, DynState},
-        erased_effect::{BoxEnvelope, Completion, Envelope, ErasedEffect, Options, Sent, TimerId},
+        erased_effect::{
+            BoxEnvelope, Completion, Envelope, ErasedEffect, Options, Sent, Source, TimerId,
+        },
         error::AskError,
         event_sourced::EventSourced,
         system_state::{
@@ -112,7 +114,7 @@ impl<C: SystemCommand> Envelope for SystemEnvelope<C> {
     }
 
     fn is_accepted_work(&self) -> bool {
-        C::IS_ACCEPTED_WORK || self.options.origin.is_some()
+        C::IS_ACCEPTED_WORK || self.options.origin().is_some()
     }
 
     fn inspect(&mut self, meta: &SystemState) {
@@ -250,7 +252,7 @@ impl SystemCommand for Wake {
 
 /// Builds a command that only records that the work identified by `origin` is complete.
 pub(crate) fn note(origin: Origin, tell: Completion) -> BoxEnvelope {
-    envelope(Note, Options { origin: Some(Box::new(origin)), ..Options::default() }, Some(tell))
+    envelope(Note, Source::Durable(Box::new(origin)).into(), Some(tell))
 }
 
 struct Note;

@@ -102,12 +102,14 @@ pub(crate) struct WatchdogWorker {
     _stop: oneshot::Sender<()>,
 }
 
-impl Watchdog {
-    pub(crate) fn new() -> Arc<Self> {
+impl Default for Watchdog {
+    fn default() -> Self {
         let slots = (0..SLOTS).map(|_| Slot::default()).collect();
-        Arc::new(Self { slots, parked: AtomicBool::new(false), unpark: Notify::new() })
+        Self { slots, parked: AtomicBool::new(false), unpark: Notify::new() }
     }
+}
 
+impl Watchdog {
     /// Records that this thread runs an activity until the guard is dropped.
     pub(crate) fn watch(&self, entity: &EntityId, activity: Activity) -> Watched<'_> {
         let first = FIRST_SLOT.with(|first| *first);
@@ -206,7 +208,8 @@ mod tests {
 
     #[test]
     fn only_a_stuck_activity_is_reported_and_not_too_often() {
-        let (watchdog, mut sampler, start) = (Watchdog::new(), Sampler::default(), Instant::now());
+        let (watchdog, mut sampler, start) =
+            (Watchdog::default(), Sampler::default(), Instant::now());
         let [busy, stuck] = ["busy", "stuck"].map(|key| EntityId::new("k", key).unwrap());
         let _stuck = watchdog.watch(&stuck, Activity::Command("Slow"));
         let mut reported = Vec::new();

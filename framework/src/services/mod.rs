@@ -85,6 +85,8 @@ mod tests {
             ("assembly", include_str!("../node/assemble.rs")),
             ("dispatcher", include_str!("../runtime/inbound.rs")),
             ("node context", include_str!("../runtime/node_context.rs")),
+            ("node's entities", include_str!("../runtime/node_context/entities.rs")),
+            ("node's shards", include_str!("../runtime/node_context/shards.rs")),
             ("router", include_str!("../sharding/router/mod.rs")),
         ];
         for (name, source) in core {

@@ -57,7 +57,7 @@ fn start(shared: Arc<NodeContext>, cluster: &Cluster) -> AbortOnDrop {
             // The node needs either shard 0 or its mirror to start.
             let first = u16::from(!shared.mirror.is_saved());
             for shard in (first..groups.shards()).map(ShardId) {
-                if shared.check_open().is_err() {
+                if shared.status.check_open().is_err() {
                     break;
                 }
                 match groups.reclaim(shard, Box::pin(remove_snapshots(shared.clone(), shard))).await

@@ -215,7 +215,7 @@ impl Recheck {
         let answers = join_all(others.map(|member| cluster.query(member, &Program {}, TIMEOUT)));
         let answers = answers.await.into_iter().flatten();
         let stamps = answers.map(|(other, stamp)| (other == program).then_some(stamp));
-        stamps.collect::<Option<_>>().filter(|_| self.shared.has_level(LEVEL))
+        stamps.collect::<Option<_>>().filter(|_| self.shared.releases.has_level(LEVEL))
     }
 
     /// Returns whether any snapshot has differed.

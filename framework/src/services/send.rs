@@ -149,8 +149,7 @@ async fn inbound(inbound: Inbound<Send>) -> Result<(SendOutcome, Bytes), AskErro
         return Ok((outcome, Bytes::new()));
     }
     let until = options.deadline.unwrap_or_else(|| deadline(TIMEOUT));
-    let origin = Some(Box::new(origin(NUMBER)));
-    let options = Options { origin, metadata: options.metadata, ..Options::default() };
+    let options = Options::durable(origin(NUMBER), options.metadata);
     Ok((outcome, dispatch(&shared, &entity, &call, options, (true, until)).await?))
 }
 
@@ -245,7 +244,7 @@ impl Inspector {
             let send = Send { from, call, may_create: *may_create, is_dry_run: *is_dry_run };
             let sent = ask(&self.shared, &entity, &send, metadata, (true, deadline(TIMEOUT))).await;
             if matches!(sent, Err(AskError::UnknownCommand { .. })) {
-                self.shared.check_level(10)?;
+                self.shared.releases.check_level(10)?;
             }
             let ((outcome, reply), _) = sent?;
             Ok(Sent { outcome, reply: schemas.reply_json(kind, &reply).ok() })

@@ -304,7 +304,7 @@ impl Singleton {
     /// Waits until the node stops accepting commands.
     pub(crate) async fn closing(&self) {
         if let Some(shared) = self.shared.upgrade() {
-            shared.closing().await;
+            shared.status.closing().await;
         }
     }
 
@@ -324,7 +324,7 @@ impl Singleton {
     pub fn is_current(&self) -> bool {
         self.shared.upgrade().is_some_and(|shared| {
             let is_held = |hold: &ShardOwnership| hold.is_held(self.epoch) && !hold.is_paused();
-            !shared.has_failed() && hold(&shared, self.shard).is_some_and(is_held)
+            !shared.status.has_failed() && hold(&shared, self.shard).is_some_and(is_held)
         })
     }
 
@@ -339,7 +339,7 @@ impl Singleton {
         let Some(Shard { runs, .. }) = shared.shard(self.shard) else { return };
         tokio::select! {
             biased;
-            () = shared.closing() => {}
+            () = shared.status.closing() => {}
             () = runs.ending() => {}
         }
     }
@@ -348,7 +348,8 @@ impl Singleton {
     pub(crate) fn is_ending(&self) -> bool {
         let Some(shared) = self.shared.upgrade() else { return true };
         let is_asked_to_end = |shard: &Shard| shard.runs.is_ending();
-        shared.closed_error().is_some() || shared.shard(self.shard).is_some_and(is_asked_to_end)
+        shared.status.closed_error().is_some()
+            || shared.shard(self.shard).is_some_and(is_asked_to_end)
     }
 
     /// Returns the node's wall-clock time.
@@ -378,7 +379,7 @@ impl Singleton {
             run: 0,
             begun: Arc::default(),
             shared: Arc::downgrade(shared),
-            kinds: shared.kinds.get().cloned().unwrap_or_default(),
+            kinds: shared.entities.get().map(|it| it.kinds.clone()).unwrap_or_default(),
             projected: Arc::default(),
         }
     }
@@ -463,7 +464,7 @@ async fn supervise(
     loop {
         let (epoch, running) = tokio::select! {
             biased;
-            () = shared.closing() => return,
+            () = shared.status.closing() => return,
             begun = begin(&shared, hold, runs) => begun,
         };
         let began = Instant::now();
@@ -506,7 +507,7 @@ async fn supervise(
         }
         tokio::select! {
             biased;
-            () = shared.closing() => return,
+            () = shared.status.closing() => return,
             () = sleep(backoff.advance()) => {}
         }
     }
@@ -576,7 +577,7 @@ async fn run_once(
         biased;
         ended = &mut task => ended.unwrap_or_else(|error| Ended::Failed(error.to_string())),
         // The task had time to finish, and gets the rest of the shutdown timeout.
-        () = shared.closing() => {
+        () = shared.status.closing() => {
             let _ = task.await;
             Ended::Closing
         }
@@ -588,14 +589,14 @@ pub(crate) struct BusyGuard(Arc<NodeContext>);
 
 impl BusyGuard {
     pub(crate) fn begin(shared: &Arc<NodeContext>) -> Self {
-        shared.enter();
+        shared.status.enter();
         Self(shared.clone())
     }
 }
 
 impl Drop for BusyGuard {
     fn drop(&mut self) {
-        self.0.leave();
+        self.0.status.leave();
     }
 }
 

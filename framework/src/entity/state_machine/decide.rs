@@ -25,7 +25,7 @@ struct Plan {
     /// The events for the effect's deliveries, reminders and calls.
     kept: Vec<Written>,
     /// The work that the batch completes, unless the command is a caller's or is not finished.
-    origin: Option<Box<Origin>>,
+    origin: Option<Origin>,
     marker: Option<Written>,
 }
 
@@ -55,7 +55,7 @@ impl StateMachine {
     ) -> Result<Outcome, Halt> {
         self.context.now = now;
         self.context.request_id.clone_from(&envelope.options().request_id);
-        self.context.origin.clone_from(&envelope.options().origin);
+        self.context.origin = envelope.options().origin().cloned().map(Box::new);
         self.context.numbers = self.meta.last_numbers(now);
         self.context.has_waiters = !self.meta.waits().is_empty();
         if rules.settings.multi_site
@@ -109,7 +109,7 @@ impl StateMachine {
         let requests = mem::take(&mut effect.requests);
         let kept = self.grant(rules, self.context.now, requests, is_accepted)?;
         let completion = Completion::of(&effect, &kept, ended);
-        let origin = envelope.options().origin.clone().filter(|it| completion.completes(it));
+        let origin = envelope.options().origin().filter(|it| completion.completes(it)).cloned();
         let kept = kept.into_iter().map(|event| self.encode_system_event(rules, event));
         let kept = kept.collect::<Result<_, _>>()?;
         Ok(Plan { effect, completion, kept, origin, marker })

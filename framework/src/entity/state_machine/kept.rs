@@ -30,7 +30,7 @@ impl StateMachine {
     /// Replies to a delivery or reminder that was already executed or cannot be executed.
     pub(super) fn reply_if_duplicate(&self, envelope: &mut BoxEnvelope) -> Option<ReplyKind> {
         let options = envelope.options();
-        let origin = options.origin.as_ref()?;
+        let origin = options.origin()?;
         match self.meta.classify(origin) {
             DedupResult::Repeat(reply) => {
                 envelope.repeat(reply);

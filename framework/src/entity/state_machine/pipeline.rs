@@ -264,7 +264,7 @@ impl Pipeline {
     /// command may have taken effect. Returns `None` while the next batch is in flight.
     fn keep_tell_in_order(&mut self) -> Option<()> {
         let first = self.entries.front()?;
-        if !first.envelope.as_ref().is_some_and(|envelope| envelope.options().is_tell) {
+        if !first.envelope.as_ref().is_some_and(|envelope| envelope.options().is_tell()) {
             return Some(());
         }
         if let (ReplyKind::Unconfirmed(error), None) = (&first.what, &self.failed) {

@@ -64,7 +64,7 @@ impl Stash {
         let key = (rank, self.next);
         self.from_callers += usize::from(!envelope.is_accepted_work());
         self.deadlines.extend(envelope.options().deadline.map(|deadline| (deadline, key)));
-        self.origins.extend(envelope.options().origin.as_deref().cloned());
+        self.origins.extend(envelope.options().origin().cloned());
         self.commands.insert(key, envelope);
     }
 
@@ -96,7 +96,7 @@ impl Stash {
         if let Some(deadline) = envelope.options().deadline {
             self.deadlines.remove(&(deadline, key));
         }
-        if let Some(origin) = &envelope.options().origin {
+        if let Some(origin) = envelope.options().origin() {
             self.origins.remove(origin);
         }
         Some(envelope)
@@ -120,7 +120,7 @@ mod tests {
         entity::{
             context::Context,
             erased::{DynEntity, DynState, erase, erase_state},
-            erased_effect::{Envelope, ErasedEffect, Options, Sent},
+            erased_effect::{Envelope, ErasedEffect, Options, Sent, Source},
             error::AskError,
             state_machine::{Rules, StateMachine, tests::Sum},
         },
@@ -168,8 +168,9 @@ mod tests {
             let mut core = StateMachine::new(id.clone(), state, Seq::ZERO, Default::default());
             let start = Instant::now();
             let at = |n: u32| start + Duration::from_secs(n.into());
-            let mut send = |deadline, origin| {
-                let waiter = Waiter(Options { deadline, origin, ..Options::default() });
+            let mut send = |deadline, origin: Option<_>| {
+                let source = origin.map_or(Source::Ask, Source::Durable);
+                let waiter = Waiter(Options { deadline, ..source.into() });
                 core.command(&rules, Timestamp(7), Box::new(waiter));
             };
             (1..=size).rev().for_each(|n| send(Some(at(n)), None));

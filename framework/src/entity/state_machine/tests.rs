@@ -10,7 +10,7 @@ use crate::{
         effect::{Effect, Handle, Persist},
         envelope::{Answered, asked, into_reply},
         erased::{erase, erase_state},
-        erased_effect::Options,
+        erased_effect::{Options, Source},
         event_sourced::EventSourced,
         system_state::{DedupResult, Origin},
     },
@@ -323,7 +323,7 @@ fn oversized_delivery_reply_is_not_stored() {
     let from = EntityId::new("sum", "two").unwrap();
     let since = Timestamp(1);
     let origin = |number| Origin::Delivery { from: from.clone(), number, since, wants_reply: true };
-    let options = |number| Options { origin: Some(Box::new(origin(number))), ..Options::default() };
+    let options = |number| Options::from(Source::Durable(Box::new(origin(number))));
     let (draft, _) = harness.add_with(1, options(1));
     let judge = |harness: &Harness, number| harness.core.meta.classify(&origin(number));
     assert!(matches!(judge(&harness, 1), DedupResult::Repeat(Some(_))));
@@ -412,7 +412,8 @@ fn idempotency_key_is_stable_across_retries() {
     let key = |origin: Option<Origin>, request: Option<&str>| {
         let mut harness = Harness::new();
         let request_id = request.map(|id| RequestId::new(id).unwrap());
-        let options = Options { request_id, origin: origin.map(Box::new), ..Options::default() };
+        let source = origin.map(Box::new).map_or(Source::Ask, Source::Durable);
+        let options = Options { request_id, ..source.into() };
         drop(harness.command(Add(1), options));
         let key = harness.core.context.idempotency_key();
         harness.add(1);

@@ -101,7 +101,7 @@ impl Completion {
 
 /// Returns the identity that a retry of this command would have.
 fn sender(options: &Options) -> Option<Sender> {
-    match options.origin.as_deref() {
+    match options.origin() {
         Some(Origin::Delivery { from, number, .. }) => {
             Some(Sender::Delivery { from: from.clone(), number: *number })
         }
@@ -110,7 +110,7 @@ fn sender(options: &Options) -> Option<Sender> {
 }
 
 fn has_caller(envelope: &dyn Envelope) -> bool {
-    !envelope.is_accepted_work() && !envelope.options().is_tell
+    !envelope.is_accepted_work() && !envelope.options().is_tell()
 }
 
 /// Commands that wait for a call or an answer.
@@ -123,7 +123,7 @@ impl StateMachine {
         effect: &mut ErasedEffect,
     ) -> Result<Option<Ended>, Halt> {
         let (options, waits) = (envelope.options(), self.meta.waits());
-        let ends = options.origin.as_deref().and_then(Origin::ends);
+        let ends = options.origin().and_then(Origin::ends);
         let ended = ends.and_then(|awaited| Some((awaited, waits.get(awaited)?.clone())));
         let fail = |reason: &str| {
             let (entity, reason) = (self.context.entity.clone(), reason.to_owned());
@@ -184,7 +184,7 @@ impl StateMachine {
             Awaited::Ask(_) => planted!(RetryAsksAgain),
         };
         // One attempt of a delivery suffices, and it never expires.
-        let is_stashed = options.origin.as_deref().is_some_and(|origin| self.is_stashed(origin));
+        let is_stashed = options.origin().is_some_and(|origin| self.is_stashed(origin));
         (!is_stashed && !is_overlooked).then_some(awaited)
     }
 
@@ -258,7 +258,7 @@ impl StateMachine {
         for mut caller in callers {
             match completion.reply() {
                 Some(reply) => caller.recall(&reply),
-                None if caller.options().origin.is_some() => caller.repeat(None),
+                None if caller.options().origin().is_some() => caller.repeat(None),
                 None => {
                     caller.reject(AskError::AlreadyExecuted { entity: self.context.entity.clone() })
                 }
@@ -272,7 +272,7 @@ impl StateMachine {
 impl StateMachine {
     /// Returns whether a command or a timer must wait for a lookup or for an exclusive wait.
     pub(crate) fn must_defer(&self, envelope: &dyn Envelope) -> bool {
-        let ends = || envelope.options().origin.as_deref().and_then(Origin::ends);
+        let ends = || envelope.options().origin().and_then(Origin::ends);
         (self.stash.as_ref().is_some_and(|stash| stash.is_looking_up)
             || self.meta.waits().exclusive().is_some_and(|awaited| ends() != Some(awaited)))
             && (envelope.has_handler() || envelope.fired_timer().is_some())
@@ -281,7 +281,7 @@ impl StateMachine {
     /// Sets such a command aside. An outcome could hold up an ask to the same entity, so it returns
     /// to its task with `Busy`, to be [kept](Reserved::OutcomeKept) first.
     pub(crate) fn defer(&mut self, rules: &Rules, envelope: BoxEnvelope) -> Decision {
-        if let Some(Origin::Outcome { number, .. }) = envelope.options().origin.as_deref()
+        if let Some(Origin::Outcome { number, .. }) = envelope.options().origin()
             && rules.keeps_outcomes()
             && self.meta.outbox().is_some_and(|outbox| !outbox.outcomes().contains_key(number))
         {

@@ -138,7 +138,7 @@ impl EventSource {
     fn report(&self, query: &GetReport) -> Report {
         let journal = &self.shared.journal;
         let run = self.feed.run;
-        let is_open = self.shared.check_open().is_ok();
+        let is_open = self.shared.status.check_open().is_ok();
         let disk_full =
             journal.shortage(ShardId(0)).as_ref().is_some_and(Backpressure::is_disk_full);
         let has_problems = self.has_outside_problems.load(SeqCst)
@@ -147,7 +147,7 @@ impl EventSource {
         let shards = shards.collect();
         // A stopping node no longer observes anything, so others must take its groups over.
         let groups = (!self.lifecycle.is_stopping()).then(|| self.feed.groups());
-        let log = self.shared.quarantine_log.lock();
+        let log = self.shared.observed.quarantine_log.lock();
         let (missed, entries) =
             log.after(query.after.filter(|it| it.run == run).map_or(0, |it| it.number));
         let max_age = Duration::from_millis(query.watching_ms.saturating_add(TRANSIT_MS));

@@ -59,7 +59,7 @@ async fn await_role(mailbox: &Mailbox, hold: &ShardOwnership) -> Result<(), AskE
         tokio::select! {
             biased;
             () = hold.until(|| check().ok()) => Ok(()),
-            () = shared.closing() => shared.check_open(),
+            () = shared.status.closing() => shared.status.check_open(),
         }
     };
     timeout(ROLE_TIMEOUT, wait).boxed().await.unwrap_or_else(|_| check())

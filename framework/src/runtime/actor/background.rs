@@ -116,7 +116,7 @@ impl BackgroundWork {
 
     /// Returns the id of the reminder that the later ones wait for, if this is its command.
     pub(super) fn awaited_reminder(&self, envelope: &BoxEnvelope) -> Option<u64> {
-        let Origin::Reminder { id, .. } = envelope.options().origin.as_deref()? else {
+        let Origin::Reminder { id, .. } = envelope.options().origin()? else {
             return None;
         };
         self.inner.as_ref()?.awaited.filter(|awaited| awaited == id)
@@ -152,7 +152,7 @@ impl Incarnation {
     fn enter(&mut self) {
         let Some(inner) = &mut self.background_work.inner else { return };
         let Some(due) = inner.held.iter().filter_map(|draft| draft.due).min() else { return };
-        let Some(scheduler) = self.mailbox.kind.shared.wakeups.get() else { return };
+        let Some(scheduler) = self.mailbox.kind.shared.wakeups() else { return };
         if inner.entering.is_some() {
             return;
         }
@@ -223,7 +223,7 @@ impl Incarnation {
         let known =
             used || self.background_work.inner.as_ref().is_some_and(|it| it.entered.is_some());
         let (id, shard) = (&self.mailbox.id, self.mailbox.shard());
-        let Some(scheduler) = self.mailbox.kind.shared.wakeups.get() else { return };
+        let Some(scheduler) = self.mailbox.kind.shared.wakeups() else { return };
         let has_left = self.background_work.inner.as_ref().is_some_and(|it| !it.left.is_empty());
         // If the entity was asked to passivate in the middle of work, it is woken again
         // immediately.
@@ -305,7 +305,7 @@ impl Incarnation {
 
     /// Schedules another wakeup, because the entity has work pending.
     pub(super) fn wake_again(&self) {
-        if let Some(scheduler) = self.mailbox.kind.shared.wakeups.get() {
+        if let Some(scheduler) = self.mailbox.kind.shared.wakeups() {
             scheduler.recheck(&self.mailbox.id, self.mailbox.shard(), REWAKE_DELAY);
         }
     }
@@ -313,7 +313,7 @@ impl Incarnation {
 
 /// Registers an entity to be woken after a restart or a shard move.
 pub(super) async fn remember(mailbox: &Mailbox) -> Result<(), Halt> {
-    let Some(scheduler) = mailbox.kind.shared.wakeups.get() else { return Ok(()) };
+    let Some(scheduler) = mailbox.kind.shared.wakeups() else { return Ok(()) };
     let (result_tx, result_rx) = oneshot::channel();
     // The receiver has been dropped if the actor was killed.
     let done = move |result| drop(result_tx.send(result));
@@ -333,7 +333,7 @@ impl Incarnation {
     pub(super) fn start_due_work(&mut self, committed: AssignedNumbers) {
         let Some(core) = &self.core else { return };
         let shared = &self.mailbox.kind.shared;
-        let quiet = shared.wakeups.get().is_none() || shared.closed_error().is_some();
+        let quiet = shared.wakeups().is_none() || shared.status.closed_error().is_some();
         if core.meta().is_empty() || quiet {
             return;
         }
@@ -378,7 +378,7 @@ impl Incarnation {
             let has_called = inner.is_some_and(|inner| mem::take(&mut inner.has_called));
             if settled && !has_called && !self.mailbox.kind.settings().remember {
                 self.background_work.forget_registration();
-                if let Some(scheduler) = self.mailbox.kind.shared.wakeups.get() {
+                if let Some(scheduler) = self.mailbox.kind.shared.wakeups() {
                     scheduler.leave(&self.mailbox.id, self.mailbox.shard(), None, false);
                 }
             }
@@ -563,7 +563,7 @@ impl Incarnation {
         let Some(meta) = self.core.as_ref().map(|core| core.meta()) else { return };
         let timetables = [meta.reminders().map(|it| it.timetable()), meta.call_timetable()];
         if let Some(next) = timetables.into_iter().filter_map(|it| it?.next_after(now)).min()
-            && let Some(scheduler) = self.mailbox.kind.shared.wakeups.get()
+            && let Some(scheduler) = self.mailbox.kind.shared.wakeups()
         {
             scheduler.plan(&self.mailbox.id, self.mailbox.shard(), next);
         }

@@ -86,7 +86,7 @@ pub(crate) async fn with_newest<T>(
     id: &EntityId,
     read: impl FnOnce(&StateMachine) -> T,
 ) -> Result<T, AskError> {
-    let cached = kind.shadows.get(id, kind.shared.millis(Instant::now()));
+    let cached = kind.shadows.get(id, kind.shared.time.millis(Instant::now()));
     let mut cached = cached.lock().await;
     let refreshed = match cached.take() {
         Some(core) => replay::replay(&Mailbox::new(id, kind), core, true).await.ok(),

@@ -289,14 +289,14 @@ impl Incarnation {
                 let entity = &self.mailbox.id;
                 let events = core.seq().0;
                 let took = started.elapsed();
-                self.mailbox.kind.shared.counters.recoveries.record(took);
+                self.mailbox.kind.shared.observed.counters.recoveries.record(took);
                 tracing::debug!(%entity, events, ?took, generation = self.generation, "recovered");
                 if planted!(PreparedForgotten) {
                     core.forget_prepared();
                 }
                 self.core = Some(core);
                 self.watch(true);
-                let now = self.mailbox.kind.shared.millis(Instant::now());
+                let now = self.mailbox.kind.shared.time.millis(Instant::now());
                 self.mailbox.open(actor);
                 self.mailbox.kind.activated(&self.mailbox, now);
                 self.enter_shard();
@@ -325,7 +325,7 @@ impl Incarnation {
             }
             Err(Halt::Quarantine(reason) | Halt::Missing { reason, .. }) => {
                 tracing::error!(entity = %self.mailbox.id, reason, "quarantined");
-                self.mailbox.kind.shared.quarantine_log.push(&self.mailbox.id);
+                self.mailbox.kind.shared.observed.quarantine_log.push(&self.mailbox.id);
                 self.mailbox.quarantine(&reason);
             }
             Err(Halt::Retry(reason)) => return Err(reason.into()),

@@ -34,10 +34,10 @@ pub(super) async fn acquire(mailbox: &Mailbox) -> Result<Option<OwnedSemaphorePe
     let max_wait = (mailbox.kind.settings().ask_timeout / 2).max(Duration::from_millis(1));
     let shared = &mailbox.kind.shared;
     let mut acquisition = pin!(async {
-        let permit = shared.permits.clone().acquire_owned().await;
+        let permit = shared.capacity.permits.clone().acquire_owned().await;
         // The commands that were accepted earlier could otherwise load states without limit.
         shared.check_memory();
-        while shared.memory.is_full() {
+        while shared.capacity.memory.is_full() {
             sleep(Duration::from_millis(SAMPLE_INTERVAL_MS)).await;
             shared.check_memory();
         }
@@ -53,7 +53,7 @@ pub(super) async fn acquire(mailbox: &Mailbox) -> Result<Option<OwnedSemaphorePe
             // position.
             Err(_) if mailbox.is_awaited_after(deadline(max_wait)) => {}
             Err(_) => {
-                let cause = match shared.memory.is_full() {
+                let cause = match shared.capacity.memory.is_full() {
                     true => "the node's memory is nearly exhausted",
                     false => "too many entities are recovering",
                 };

@@ -159,7 +159,8 @@ impl Incarnation {
         self.core.iter_mut().for_each(|core| core.resolve(last, Ok(())));
         self.release();
         let (mailbox, shared) = (&self.mailbox, &self.mailbox.kind.shared);
-        let goes_on = self.is_owner() && shared.check_open().is_ok() && !mailbox.is_suspending();
+        let goes_on =
+            self.is_owner() && shared.status.check_open().is_ok() && !mailbox.is_suspending();
         let is_idle = goes_on && self.is_idle() && self.watch.is_none();
         if is_idle {
             self.leave_shard();

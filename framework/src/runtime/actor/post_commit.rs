@@ -99,9 +99,9 @@ impl Incarnation {
     }
 
     fn side(&self, side: SideEffect, revision: Seq, command: Option<&'static str>) {
-        let Some(kinds) = self.mailbox.kind.shared.kinds.get() else { return };
-        let context =
-            SideEffectContext { entity: self.mailbox.id.clone(), revision, kinds: kinds.clone() };
+        let Some(entities) = self.mailbox.kind.shared.entities.get() else { return };
+        let kinds = entities.kinds.clone();
+        let context = SideEffectContext { entity: self.mailbox.id.clone(), revision, kinds };
         let log = |context: &SideEffectContext, error: &dyn std::fmt::Display| {
             let (entity, revision) = (&context.entity, context.revision);
             tracing::warn!(%entity, %revision, %error, "a side effect failed");
@@ -126,7 +126,7 @@ impl Incarnation {
                     });
                     let ran = tokio::select! {
                         biased;
-                        () = task_guard.0.kind.shared.killed() => return,
+                        () = task_guard.0.kind.shared.status.killed() => return,
                         ran = AssertUnwindSafe(run).catch_unwind() => ran,
                     };
                     match ran {
@@ -220,7 +220,7 @@ impl Incarnation {
     /// Saves the snapshot that became due among the events that recovery replayed.
     pub(super) fn save_snapshot_after_replay(&mut self) {
         // A node without background work only observes, and must not change the stores.
-        let is_quiet = self.mailbox.kind.shared.wakeups.get().is_none();
+        let is_quiet = self.mailbox.kind.shared.wakeups().is_none();
         if let Some(core) = self.core.as_mut().filter(|_| !is_quiet) {
             let kind = &self.mailbox.kind;
             let watched = self.mailbox.watched(Activity::Snapshot);
@@ -235,7 +235,7 @@ impl Incarnation {
 fn is_being_exported(mailbox: &Mailbox) -> bool {
     let (shared, kind) = (&mailbox.kind.shared, mailbox.id.kind());
     let until = shared.observed.exporting_until.load(Relaxed);
-    shared.millis(Instant::now()) < until && (!is_reserved(kind) || kind == COORDINATOR)
+    shared.time.millis(Instant::now()) < until && (!is_reserved(kind) || kind == COORDINATOR)
 }
 
 /// Returns the number of snapshots to keep.
@@ -262,7 +262,7 @@ async fn replicate_snapshot(
         }
         attempts -= 1;
         let is_owner = mailbox.hold().is_some_and(|hold| hold.is_held(epoch));
-        if attempts == 0 || !is_owner || node.closed_error().is_some() {
+        if attempts == 0 || !is_owner || node.status.closed_error().is_some() {
             return tracing::debug!(entity = %mailbox.id, "the snapshot has not reached a quorum yet");
         }
     };

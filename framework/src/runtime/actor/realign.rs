@@ -56,7 +56,7 @@ pub(super) async fn realign(mailbox: Arc<Mailbox>) -> WorkOutcome {
         let command = Realign { shared: mailbox.kind.shared.clone(), moves: Vec::new() };
         let result = async { offer(&mailbox.kind, &mailbox.id, command, None)?.await }.await;
         let Err(error) = result else { return WorkOutcome::Ended };
-        if mailbox.kind.shared.closed_error().is_some() {
+        if mailbox.kind.shared.status.closed_error().is_some() {
             return WorkOutcome::Ended;
         }
         tracing::debug!(entity = %mailbox.id, %error, "failed to move work back; retrying");
@@ -81,7 +81,7 @@ impl SystemCommand for Realign {
     fn inspect(&mut self, meta: &SystemState) {
         let clock = &*self.shared.env.clock;
         let now = clock.now();
-        let step = self.shared.clock_watch.check(clock);
+        let step = self.shared.time.clock_watch.check(clock);
         let reminder = meta.reminders().and_then(|reminders| reminders.realign(now, step));
         let retries = retries_ahead(&self.shared, meta, now).take(MAX_RETRIES);
         let retries = retries.map(|number| SystemRequest::ChangeCall { number, stop: None });

@@ -29,15 +29,15 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Notes a completed delivery, and occasionally checks whether its receiver has a backlog.
 pub(super) fn delivered(shared: &Arc<NodeContext>, receiver: &EntityId) {
     let is_local = shared.check_accepts(shared.map.of(receiver)).is_ok();
-    if is_local || shared.remote_deliveries.fetch_add(1, Relaxed) % SAMPLE_EVERY != SAMPLE_EVERY - 1
-    {
+    let count = &shared.capacity.remote_deliveries;
+    if is_local || count.fetch_add(1, Relaxed) % SAMPLE_EVERY != SAMPLE_EVERY - 1 {
         return;
     }
     let (shared, receiver) = (shared.clone(), receiver.clone());
     spawn(Box::pin(async move {
         tokio::select! {
             biased;
-            () = shared.closing() => {}
+            () = shared.status.closing() => {}
             () = follow(&shared, &receiver) => {}
         }
     }));
@@ -46,7 +46,7 @@ pub(super) fn delivered(shared: &Arc<NodeContext>, receiver: &EntityId) {
 /// Records the receiver's backlog, if it has one, for as long as the source confirms it.
 async fn follow(shared: &Arc<NodeContext>, receiver: &EntityId) {
     let Some(source) = query(shared, receiver).await else { return };
-    let Some(recorded) = shared.backlogs.learn(receiver, &source) else { return };
+    let Some(recorded) = shared.capacity.backlogs.learn(receiver, &source) else { return };
     if let Ok(work) = pending_work(shared, &source, deadline(QUERY_TIMEOUT)).await {
         recorded.set_blocker(work.blocking_receiver());
     }

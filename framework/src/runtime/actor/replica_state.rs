@@ -16,7 +16,7 @@ use crate::{
 /// Updates an entity's cached state from the local replica.
 pub(super) async fn refresh(mailbox: &Mailbox) {
     let kind = &mailbox.kind;
-    let now = mailbox.kind.shared.millis(Instant::now());
+    let now = mailbox.kind.shared.time.millis(Instant::now());
     let replica_state = kind.shadows.get(&mailbox.id, now);
     let mut held = replica_state.lock().await;
     match read(mailbox, held.take()).await {
@@ -31,7 +31,7 @@ pub(super) async fn refresh(mailbox: &Mailbox) {
 /// it read.
 pub(super) async fn inspect(mailbox: &Mailbox, mut envelope: BoxEnvelope) -> Seq {
     let shared = &mailbox.kind.shared;
-    let replica_state = mailbox.kind.shadows.get(&mailbox.id, shared.millis(Instant::now()));
+    let replica_state = mailbox.kind.shadows.get(&mailbox.id, shared.time.millis(Instant::now()));
     let mut held = replica_state.lock().await;
     let mut revision = Seq::ZERO;
     let monotonic = shared.journal.monotonic_read(&mailbox.id);

@@ -28,7 +28,7 @@ impl Incarnation {
         if !(core.crashed_in_handler() && is_recent) {
             // The task that retries such work logs its first failure.
             let is_retried = matches!(
-                envelope.options().origin.as_deref(),
+                envelope.options().origin(),
                 Some(Origin::Delivery { .. } | Origin::Outcome { .. } | Origin::Reminder { .. })
             );
             self.end = End::Rollback { failure: reason, is_reported: is_retried };

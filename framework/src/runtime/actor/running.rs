@@ -51,7 +51,7 @@ impl Incarnation {
                         return Ok(Turn::Searching);
                     };
                     if envelope.is_use() {
-                        self.mailbox.usage.touch(shared.millis(now));
+                        self.mailbox.usage.touch(shared.time.millis(now));
                     }
                     let wake = envelope.is_wake();
                     self.command(envelope, now, wall);
@@ -147,7 +147,7 @@ impl Incarnation {
             core.set_lease(self.mailbox.kind.shared.journal.has_lease(self.mailbox.shard()));
         }
         let (name, options) = (envelope.handler_name(), envelope.options());
-        let deadline = options.deadline.filter(|_| options.origin.is_none());
+        let deadline = options.deadline.filter(|_| options.origin().is_none());
         // The span adds the command to everything logged while it is handled. Nothing is formatted
         // if the span is disabled.
         let span = tracing::debug_span!(

@@ -68,7 +68,7 @@ impl Incarnation {
                 self.mailbox.vacate();
             }
             End::No => {
-                if let Some(error) = self.mailbox.kind.shared.closed_error() {
+                if let Some(error) = self.mailbox.kind.shared.status.closed_error() {
                     self.close(&error);
                 } else if buggify("early_passivation") {
                     self.passivate();
@@ -210,7 +210,7 @@ pub(super) fn ended(mailbox: &Arc<Mailbox>, generation: u32, failure: &str) {
     }
     mailbox.abandon();
     let shared = &mailbox.kind.shared;
-    if shared.closed_error().is_some() {
+    if shared.status.closed_error().is_some() {
         return mailbox.close(true);
     }
     let failures = mailbox.failures.fetch_add(1, Relaxed);

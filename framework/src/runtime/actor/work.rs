@@ -184,7 +184,7 @@ pub(crate) async fn may_begin(mailbox: &Mailbox, import: Option<u64>) -> bool {
     let _guard = BackoffGuard::begin(&mailbox.backing_off);
     tokio::select! {
         biased;
-        () = shared.closing() => false,
+        () = shared.status.closing() => false,
         () = resumed => true,
     }
 }
@@ -215,8 +215,7 @@ pub(super) async fn deliver(
         let permit = if is_first { &turns.first } else { &turns.again }.acquire().await;
         let shared = &mailbox.kind.shared;
         let within = (true, deadline(settings.ask_timeout.min(ATTEMPT_TIMEOUT)));
-        let (metadata, boxed) = (metadata.clone(), Some(Box::new(origin.clone())));
-        let options = Options { origin: boxed, metadata, ..Options::default() };
+        let options = Options::durable(origin.clone(), metadata.clone());
         let mut attempt = pin!(dispatch(shared, &pending.to, &pending.call, options, within));
         let early = timeout(PERMIT_TIME, &mut attempt).await;
         drop(permit);
@@ -232,7 +231,7 @@ pub(super) async fn deliver(
             }
             Err(error) => error,
         };
-        if mailbox.kind.shared.closed_error().is_some() {
+        if mailbox.kind.shared.status.closed_error().is_some() {
             return WorkOutcome::Ended;
         }
         let is_final = matches!(
@@ -318,7 +317,7 @@ async fn handle(
 ) -> WorkOutcome {
     let mut attempts = Attempts::new(mailbox, work, &mailbox.id, &call.command);
     while let Err(error) = offer(mailbox, &origin, &call, &metadata).await {
-        if mailbox.kind.shared.closed_error().is_some() {
+        if mailbox.kind.shared.status.closed_error().is_some() {
             return WorkOutcome::Ended;
         }
         // An effect may be unavailable until the cluster is upgraded. Other transient errors, such
@@ -364,9 +363,7 @@ pub(crate) async fn offer(
     let (kind, id) = (&mailbox.kind, &mailbox.id);
     let door = kind.decoder(&command)?;
     let (reply, result_rx) = RemoteReply::channel(id.clone());
-    let origin = Some(Box::new(origin.clone()));
-    let metadata = metadata.clone();
-    let options = Options { origin, metadata, ..Options::default() };
+    let options = Options::durable(origin.clone(), metadata.clone());
     // If the command cannot be decoded, `result_rx` receives the error.
     if let Some(envelope) = door(RawCommand { version, payload, options, reply }) {
         kind.offer(id, envelope)?;
@@ -401,7 +398,9 @@ pub(crate) async fn record_completion(mailbox: &Arc<Mailbox>, origin: Origin) ->
         };
         match result {
             Ok(()) => return WorkOutcome::Ended,
-            Err(_) if mailbox.kind.shared.closed_error().is_some() => return WorkOutcome::Ended,
+            Err(_) if mailbox.kind.shared.status.closed_error().is_some() => {
+                return WorkOutcome::Ended;
+            }
             Err(error) => {
                 tracing::debug!(entity = %mailbox.id, %error, "failed to record the completion of \
                                                             background work; retrying")

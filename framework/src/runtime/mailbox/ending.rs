@@ -103,7 +103,7 @@ impl Mailbox {
     pub(crate) fn is_awaited_after(&self, time: Instant) -> bool {
         let waits = |envelope: &BoxEnvelope| {
             let options = envelope.options();
-            options.is_tell || options.deadline.is_some_and(|deadline| deadline > time)
+            options.is_tell() || options.deadline.is_some_and(|deadline| deadline > time)
         };
         self.lock().queue.iter().any(waits)
     }
@@ -143,7 +143,7 @@ impl Mailbox {
     fn deactivated(&self) {
         self.kind.idle().remove(self);
         self.kind.active.fetch_sub(1, Relaxed);
-        self.kind.shared.leave();
+        self.kind.shared.status.leave();
     }
 }
 
@@ -236,7 +236,7 @@ impl Mailbox {
             _ => inner.wake(),
         }
         drop(inner);
-        let error = self.kind.shared.closed_error().unwrap_or(AskError::ShuttingDown);
+        let error = self.kind.shared.status.closed_error().unwrap_or(AskError::ShuttingDown);
         self.reject_all(rejected, &error);
     }
 }

@@ -64,7 +64,7 @@ impl Mailbox {
     /// The next one sends those deliveries again, and they may succeed.
     pub(super) fn reject_abandonments(&self) {
         let abandons = |envelope: &BoxEnvelope| {
-            let origin = envelope.options().origin.as_deref();
+            let origin = envelope.options().origin();
             matches!(origin, Some(Origin::Outcome { given_up: Some(_), .. }))
         };
         let mut inner = self.lock();

@@ -122,7 +122,8 @@ impl Mailbox {
     /// Makes a spare or a new actor run this generation.
     pub(super) fn assign_actor(self: Arc<Self>, generation: u32) {
         let Some((actor, seat)) = self.kind.spares.take() else {
-            let Some(supervisor) = self.kind.shared.supervisor.get().cloned() else { return };
+            let Some(entities) = self.kind.shared.entities.get() else { return };
+            let supervisor = entities.supervisor.clone();
             let seat = Seat(Mutex::new(Some((self, generation))));
             // This fails only if the supervisor has stopped, which means that the node has too.
             return drop(supervisor.cast(Spawn(Arc::new(seat))));
@@ -172,7 +173,7 @@ impl Mailbox {
             inner.wake();
         }
         drop(inner);
-        if self.kind.shared.was_killed() {
+        if self.kind.shared.status.was_killed() {
             self.abandon();
         }
         true

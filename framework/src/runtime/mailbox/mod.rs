@@ -47,9 +47,10 @@ pub(crate) use self::{
     timers::SuspendedTimers,
 };
 use crate::{
+    codec::catalog::Catalog,
     entity::{
         erased::BoxEntity,
-        erased_effect::{BoxEnvelope, Sent},
+        erased_effect::{BoxEnvelope, Sent, Source},
         error::AskError,
         rejection::Rejection,
         settings::EntitySettings,
@@ -187,7 +188,7 @@ pub(crate) struct Mailbox {
     /// Whether the entity must stop as soon as a shard handoff begins: work is in flight or may
     /// start by itself, or the next owner may be able to serve what this one cannot.
     pub(crate) working: AtomicBool,
-    /// When commands were last handled, by [`NodeContext::millis`].
+    /// When commands were last handled, by [`Time::millis`](super::node_context::Time::millis).
     pub(crate) usage: Usage,
     /// The number of consecutive incarnations that have failed.
     pub(crate) failures: AtomicU32,
@@ -241,9 +242,9 @@ enum Phase {
 }
 
 impl EntityRegistry {
-    pub(crate) fn new(entity: BoxEntity, shared: Arc<NodeContext>) -> Arc<Self> {
+    pub(crate) fn new(entity: BoxEntity, shared: Arc<NodeContext>, catalog: &Catalog) -> Arc<Self> {
         let mut rules = Rules::new(entity, shared.limits);
-        rules.backlogs = shared.backlogs.clone();
+        rules.backlogs = shared.capacity.backlogs.clone();
         let node = shared.clone();
         rules.call_key = Box::new(move || {
             let random = || u128::from(node.env.entropy.next_u64());
@@ -253,17 +254,15 @@ impl EntityRegistry {
         rules.replica = Box::new(move || node.admission.replica(node.lineage.state().lineage));
         let node = shared.clone();
         rules.surroundings = Box::new(move |age| Surroundings {
-            now: node.clock_watch.earliest_now(&*node.env.clock, age),
+            now: node.time.clock_watch.earliest_now(&*node.env.clock, age),
             finds_requests_quickly: node.journal.finds_requests_quickly(),
-            has_older_member: !node.has_level(10),
+            has_older_member: !node.releases.has_level(10),
         });
         let node = shared.clone();
         rules.rejection = Box::new(move |entity, delivery| {
             node.shard(node.map.of(entity))?.failures.rejection(entity, delivery)
         });
-        if let Some(shapes) = shared.shapes.get() {
-            rules.generations = shapes.state_generations(rules.entity.kind());
-        }
+        rules.generations = catalog.state_generations(rules.entity.kind());
         Arc::new(Self {
             rules,
             shared,
@@ -341,7 +340,7 @@ impl Mailbox {
         }
         // Check under the lock, so that a shutdown or shard loss either sees this command or has
         // already happened.
-        let taken = shared.check_open().and_then(|()| self.check_owned());
+        let taken = shared.status.check_open().and_then(|()| self.check_owned());
         let is_retried = envelope.is_accepted_work() && !envelope.is_management();
         let taken = taken.and_then(|()| self.check_role(is_retried));
         if let Err(error) = taken.and_then(|()| self.admit(&mut inner, &envelope)) {
@@ -353,16 +352,16 @@ impl Mailbox {
             return Err(self.refuse(envelope, error));
         }
         self.load.fetch_add(1, Relaxed);
-        shared.counters.accept();
+        shared.observed.counters.accept();
         if envelope.is_accepted_work() {
             self.accepted_work.fetch_add(1, Relaxed);
-            shared.accepted_work.fetch_add(1, Relaxed);
+            shared.capacity.accepted_work.fetch_add(1, Relaxed);
         }
         shared.load.count(self.shard(), &self.id);
         inner.add(envelope);
         if matches!(inner.phase, Phase::Vacant) {
             self.kind.active.fetch_add(1, Relaxed);
-            shared.enter();
+            shared.status.enter();
             self.start(&mut inner);
         }
         inner.wake();
@@ -372,11 +371,12 @@ impl Mailbox {
     /// Counts a command that is not accepted.
     fn refuse(&self, envelope: BoxEnvelope, error: AskError) -> RejectedCommand {
         let shared = &self.kind.shared;
-        shared.counters.refuse(&error);
+        shared.observed.counters.refuse(&error);
         let reason = Rejection::of(&error);
         if !reason.is_counted_by_caller() && !is_reserved(self.id.kind()) {
             let ended = (Instant::now(), Duration::ZERO);
-            shared.recent.record((&self.id, Some(envelope.handler_name())), ended, Some(reason));
+            let command = (&self.id, Some(envelope.handler_name()));
+            shared.observed.recent.record(command, ended, Some(reason));
         }
         RejectedCommand { error, envelope }
     }
@@ -401,7 +401,7 @@ impl Mailbox {
 
     /// Records that this thread runs application code for the entity until the guard is dropped.
     pub(crate) fn watched(&self, activity: Activity) -> Watched<'_> {
-        self.kind.shared.watchdog.watch(&self.id, activity)
+        self.kind.shared.observed.watchdog.watch(&self.id, activity)
     }
 
     fn check_owned(&self) -> Result<(), AskError> {
@@ -437,19 +437,20 @@ impl Mailbox {
         }
         let waiting = (self.load.load(Relaxed) as usize).saturating_sub(accepted_work);
         // A `send` from another node would wait there.
-        let backlog = if envelope.options().is_send { TELL_BACKLOG } else { 0 };
+        let is_send = matches!(envelope.options().source, Source::Send);
+        let backlog = if is_send { TELL_BACKLOG } else { 0 };
         if waiting >= limit.saturating_add(backlog) {
             return Err(AskError::Busy { entity: self.id.clone(), waiting });
         }
-        let open =
-            shared.counters.counts().open().saturating_sub(shared.accepted_work.load(Relaxed));
+        let open = shared.observed.counters.counts().open();
+        let open = open.saturating_sub(shared.capacity.accepted_work.load(Relaxed));
         // Commands to system entities belong to commands that were already accepted, and rejecting
         // them would fail those.
         if is_reserved(self.kind.rules.entity.kind()) {
             return Ok(());
         }
-        shared.memory.admit()?;
-        if open >= shared.max_open { Err(AskError::NodeBusy { open }) } else { Ok(()) }
+        shared.capacity.memory.admit()?;
+        if open >= shared.capacity.max_open { Err(AskError::NodeBusy { open }) } else { Ok(()) }
     }
 
     /// Starts the next incarnation.
@@ -530,7 +531,7 @@ impl Mailbox {
         self.load.fetch_sub(1, Relaxed);
         if envelope.is_accepted_work() {
             self.accepted_work.fetch_sub(1, Relaxed);
-            self.kind.shared.accepted_work.fetch_sub(1, Relaxed);
+            self.kind.shared.capacity.accepted_work.fetch_sub(1, Relaxed);
             if let Some(delivery) = delivery_of(&envelope) {
                 self.lock().crowding.remove(&delivery);
             }
@@ -539,20 +540,20 @@ impl Mailbox {
         // The framework's own entities keep some commands waiting on purpose, such as for a lock.
         let arrived = envelope.options().arrived.filter(|_| !is_reserved(self.id.kind()));
         let ended = arrived.map(|at| (Instant::now(), at)).map(|(now, at)| (now, now - at));
-        ended.inspect(|(_, latency)| shared.counters.took(*latency));
+        ended.inspect(|(_, latency)| shared.observed.counters.took(*latency));
         let command = envelope.handler_name();
         let has_caller = envelope.options().deadline.is_some();
         let Some(sent) = envelope.send() else {
             return tracing::error!(entity = %self.id, "a command finished without a reply");
         };
-        shared.counters.finish(sent);
+        shared.observed.counters.finish(sent);
         if let Some(ended) = ended {
             let failure = match sent {
                 Sent::Replied => None,
                 Sent::Rejected(reason) => Some(reason),
                 Sent::DeadLettered => has_caller.then_some(Rejection::Timeout),
             };
-            shared.recent.record((&self.id, Some(command)), ended, failure);
+            shared.observed.recent.record((&self.id, Some(command)), ended, failure);
         }
     }
 
@@ -571,13 +572,13 @@ impl Mailbox {
     pub(crate) fn begin_task(&self) {
         let _inner = self.lock();
         self.tasks.fetch_add(1, Relaxed);
-        self.kind.shared.enter();
+        self.kind.shared.status.enter();
     }
 
     /// Deregisters a task that has ended.
     pub(crate) fn end_task(&self) {
         self.tasks.fetch_sub(1, Relaxed);
-        self.kind.shared.leave();
+        self.kind.shared.status.leave();
     }
 }
 
@@ -590,7 +591,7 @@ impl Mailbox {
     }
 
     pub(crate) fn has_queued_tell(&self) -> bool {
-        self.lock().queue.iter().rev().any(|envelope| envelope.options().is_tell)
+        self.lock().queue.iter().rev().any(|envelope| envelope.options().is_tell())
     }
 
     /// Asks the actor to passivate if it is idle.
@@ -615,7 +616,7 @@ impl Phase {
 
 /// Returns the sender and number of a command that is a delivery.
 fn delivery_of(envelope: &BoxEnvelope) -> Option<(EntityId, u64)> {
-    match envelope.options().origin.as_deref()? {
+    match envelope.options().origin()? {
         Origin::Delivery { from, number, .. } => Some((from.clone(), *number)),
         Origin::Record { from, number, .. } => Some((from.as_stored().clone(), *number)),
         Origin::Outcome { .. } | Origin::Reminder { .. } | Origin::Activity { .. } => None,

@@ -70,7 +70,7 @@ impl Mailbox {
     fn suspend_if_inactive(&self, inner: &mut Inner) {
         if matches!(inner.phase, Phase::Vacant | Phase::Quarantined(_)) {
             self.kind.active.fetch_add(1, Relaxed);
-            self.kind.shared.enter();
+            self.kind.shared.status.enter();
             inner.phase = Phase::Suspended;
         }
     }

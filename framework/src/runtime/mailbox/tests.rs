@@ -14,7 +14,7 @@ use crate::{
     node::Node,
     runtime::{
         entity_ref::EntityRef,
-        node_context::{DynRegistry, OwnershipMessage},
+        node_context::{DynRegistry, OwnershipMessage, Shards},
         ownership_watcher::OwnershipWatcher,
     },
 };
@@ -24,6 +24,13 @@ struct World {
     node: Node,
     one: EntityRef<Sum>,
     mailbox: Arc<Mailbox>,
+}
+
+/// Returns a second ownership watcher, which only the test drives.
+async fn watcher(mailbox: &Mailbox) -> OwnershipWatcher {
+    let kind: Arc<dyn DynRegistry> = mailbox.kind.clone();
+    let (shared, (_, messages)) = (mailbox.kind.shared.clone(), Shards::new());
+    OwnershipWatcher::start(shared, Arc::new(vec![kind]), messages).await.unwrap()
 }
 
 /// Starts a node with one active entity.
@@ -144,9 +151,7 @@ async fn forwarding_commands_does_not_wake_idle_entities() {
     assert_eq!(two.ask(Get).await.unwrap(), 0);
     settle().await;
     let idle = two.kind.find(&two.id).unwrap();
-    let kind: Arc<dyn DynRegistry> = mailbox.kind.clone();
-    let follower = OwnershipWatcher::start(mailbox.kind.shared.clone(), Arc::new(vec![kind])).await;
-    let mut follower = follower.unwrap();
+    let mut follower = watcher(&mailbox).await;
 
     let (shard, to) = (mailbox.shard(), Member::new(2, 1));
     let (done, _stopped) = oneshot::channel();
@@ -165,9 +170,7 @@ async fn forwarding_commands_does_not_wake_idle_entities() {
 async fn lost_shard_does_not_wait_for_entities_of_another_shard() {
     let World { node, mailbox, .. } = world().await;
     settle().await;
-    let kind: Arc<dyn DynRegistry> = mailbox.kind.clone();
-    let follower = OwnershipWatcher::start(mailbox.kind.shared.clone(), Arc::new(vec![kind])).await;
-    let mut follower = follower.unwrap();
+    let mut follower = watcher(&mailbox).await;
     follower.take(mailbox.shard(), Ownership::Other { leader: None });
     assert!(mailbox.hold().unwrap().epoch().is_none(), "singletons are notified immediately");
     assert!(is_hibernated(&mailbox), "entities are notified later");

@@ -69,9 +69,9 @@ pub(super) fn traffic(shared: &NodeContext, kinds: &AllKinds) -> Traffic {
     let loads = shared.load.shards().into_iter();
     let local = loads.filter(|load| shared.journal.has_replica(load.shard));
     Traffic {
-        commands: shared.counters.counts(),
-        rejections: shared.counters.rejections(),
-        latency: shared.counters.latency(),
+        commands: shared.observed.counters.counts(),
+        rejections: shared.observed.counters.rejections(),
+        latency: shared.observed.counters.latency(),
         entities_active: kinds.iter().map(|kind| kind.active() as u64).sum(),
         shards: local.map(|load| (load.shard, load.commands_per_s)).collect(),
     }
@@ -88,7 +88,7 @@ pub(super) fn all(
     out.labels.extend(shared.router.as_ref().map(|router| ("node", router.me().to_string())));
     commands(&mut out, traffic(shared, kinds));
     entities(&mut out, shared, kinds);
-    for (tenant, count) in shared.tenant_limiter.rejections() {
+    for (tenant, count) in shared.capacity.tenant_limiter.rejections() {
         out.with("tenant", tenant, |out| out.counter(names::TENANT_RATE_LIMITED, count));
     }
     out.gauge(names::QUARANTINED, shared.observed.quarantined.count() as u64);
@@ -96,7 +96,7 @@ pub(super) fn all(
     out.gauge(names::FAILING_WORK, shared.failing_work(0).1 as u64);
     out.counter(names::ABANDONED, shared.observed.abandoned.load(Relaxed));
     out.counter(names::DELETIONS, shared.observed.deletions.load(Relaxed));
-    out.gauge(names::NODE_FAILED, shared.has_failed());
+    out.gauge(names::NODE_FAILED, shared.status.has_failed());
     let lineage = shared.lineage.state();
     out.gauge(names::LINEAGE, shared.current_lineage().number());
     out.gauge(names::WORK_PAUSED, lineage.paused || shared.state::<ImportWatch>().was_paused());
@@ -136,7 +136,7 @@ fn commands(out: &mut Collected, traffic: Traffic) {
 fn entities(out: &mut Collected, shared: &NodeContext, kinds: &AllKinds) {
     let hot = shared.load.shards().into_iter().flat_map(|load| load.entities);
     out.gauge(names::HOTTEST_RATE, hot.map(|(_, per_s)| per_s).max().unwrap_or(0));
-    out.histogram(names::RECOVERY_DURATION, shared.counters.recoveries.read());
+    out.histogram(names::RECOVERY_DURATION, shared.observed.counters.recoveries.read());
     for kind in kinds.iter() {
         out.with("kind", kind.name(), |out| out.gauge(names::ACTIVE, kind.active() as u64));
     }
@@ -193,7 +193,7 @@ fn journal(out: &mut Collected, shared: &NodeContext, cluster: Option<&ClusterSt
         ("log_lookups", stats.lookup_bytes),
         ("snapshot_cache", shared.snapshots.cached_bytes()),
         ("entities", entities as u64),
-        ("streams", shared.memory.streams.used() as u64),
+        ("streams", shared.capacity.memory.streams.used() as u64),
     ];
     let all = shared.env.offload.own_memory();
     let other = all.map(|all| ("other", all.saturating_sub(known.iter().map(|it| it.1).sum())));

@@ -143,7 +143,7 @@ impl WakeupScheduler for Wakeups {
         let (shared, id) = (self.shared.clone(), entity.clone());
         let entered = move |result: Result<(), AskError>| {
             if let (Ok(()), Some(due), Some(shared)) = (&result, due, shared.upgrade())
-                && let Some(wakeups) = shared.wakeups.get()
+                && let Some(wakeups) = shared.wakeups()
             {
                 wakeups.note(&id, shard, due);
             }
@@ -163,14 +163,14 @@ impl WakeupScheduler for Wakeups {
 
     fn recheck(&self, entity: &EntityId, shard: ShardId, after: Duration) {
         let Some(shared) = self.shared.upgrade() else { return };
-        let at = shared.millis(Instant::now() + after);
+        let at = shared.time.millis(Instant::now() + after);
         self.change(shard, |book| book.recheck(entity, at));
     }
 
     fn postpone(&self, entity: &EntityId, shard: ShardId, after: Duration) {
         let Some(shared) = self.shared.upgrade() else { return };
         // The clock is read under the lock, so that an immediate recheck is never in the future.
-        let at = |after| shared.millis(Instant::now() + after);
+        let at = |after| shared.time.millis(Instant::now() + after);
         self.change(shard, |book| book.postpone(entity, at(after), at(Duration::ZERO)));
     }
 

@@ -64,7 +64,7 @@ pub(crate) async fn adopt_wakeups(
     shard: ShardId,
     AdoptWakeups { entries }: AdoptWakeups,
 ) -> Result<(), AskError> {
-    let wakeups = shared.wakeups.get().ok_or(AskError::ShuttingDown)?;
+    let wakeups = shared.wakeups().ok_or(AskError::ShuttingDown)?;
     let mut entered = Vec::new();
     for (entity, Entry { due, remembered }) in &entries {
         let (done, result) = oneshot::channel();

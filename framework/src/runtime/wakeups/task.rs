@@ -54,13 +54,13 @@ pub(crate) async fn run_wakeups(
     loop {
         let epoch = tokio::select! {
             biased;
-            () = shared.closing() => return,
+            () = shared.status.closing() => return,
             epoch = hold.until(|| hold.epoch().filter(|_| shared.admission.is_active())) => epoch,
         };
         let _guard = OwnershipGuard::enter(&shared, shard);
         tokio::select! {
             biased;
-            () = shared.closing() => return,
+            () = shared.status.closing() => return,
             () = hold.lost(epoch) => {}
             () = run(&shared, &wakeups, of, empty_epoch == Some(epoch)) => {}
         }
@@ -90,7 +90,7 @@ async fn run(shared: &Arc<NodeContext>, wakeups: &Wakeups, of: &ShardWakeups, is
     let moved = entries.extract_if(.., |id, _| map.of(id) != shard).collect();
     {
         let mut book = of.book();
-        let now = shared.millis(Instant::now());
+        let now = shared.time.millis(Instant::now());
         for (id, entry) in entries {
             if let Some(due) = entry.due.filter(|_| !planted!(ReminderLost)) {
                 book.enter(&id, due);
@@ -144,14 +144,14 @@ async fn wake(shared: &NodeContext, wakeups: &Wakeups, of: &ShardWakeups, mut st
     loop {
         let step = steps.check(&*shared.env.clock).filter(ClockStep::is_backward);
         let wall = shared.env.clock.now();
-        let now = shared.millis(Instant::now());
+        let now = shared.time.millis(Instant::now());
         let capacity = MAX_CONCURRENT_WAKEUPS - waking.len();
         let (due, wait) = {
             let mut book = of.book();
             if let Some(step) = step {
                 book.clock_went_back(step, now);
             }
-            (book.take(wall, now, capacity), book.wait(wall, now, shared.polling_pause()))
+            (book.take(wall, now, capacity), book.wait(wall, now, shared.time.polling_pause()))
         };
         waking.extend(due.into_iter().map(|id| {
             let woken = start(wakeups, &id);
@@ -164,7 +164,7 @@ async fn wake(shared: &NodeContext, wakeups: &Wakeups, of: &ShardWakeups, mut st
                 if let Err(error) = &result {
                     tracing::debug!(entity = %id, %error, "failed to wake the entity; will retry");
                 }
-                let now = shared.millis(Instant::now());
+                let now = shared.time.millis(Instant::now());
                 match result {
                     Err(AskError::Erased { .. }) => {
                         of.book().remove(&id);

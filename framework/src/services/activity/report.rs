@@ -65,7 +65,7 @@ async fn offer_result(work: &CallWork, result: &RawResult) -> Result<(), AskErro
     let command = finished(&call.input, result, work.wait.as_deref()).map_err(AskError::Codec)?;
     let mut backoff = BACKOFF;
     while let Err(error) = offer(mailbox, &ending(work), &command, metadata).await {
-        if mailbox.kind.shared.closed_error().is_some() {
+        if mailbox.kind.shared.status.closed_error().is_some() {
             break;
         }
         if is_rejection(&error) {

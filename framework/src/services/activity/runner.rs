@@ -140,7 +140,7 @@ impl Runner {
                 let shard = shared.map.of(&entity);
                 let is_owner = shared.shard(shard).is_some_and(|it| it.hold.epoch().is_some());
                 // A shard's next owner wakes its entities by itself.
-                if let Some(scheduler) = shared.wakeups.get().filter(|_| is_owner) {
+                if let Some(scheduler) = shared.wakeups().filter(|_| is_owner) {
                     scheduler.recheck(&entity, shard, Duration::ZERO);
                 }
             }

@@ -75,7 +75,7 @@ async fn find(
 
 pub(super) async fn answer(inbound: Inbound<Report>) -> Result<Reply, AskError> {
     let Inbound { shared, entity, shard, options, command: report } = inbound;
-    shared.check_level(LEVEL)?;
+    shared.releases.check_level(LEVEL)?;
     let Report { node, limits, .. } = report;
     let reply_by = options.deadline.unwrap_or(deadline(REPORT_TIMEOUT)) - REPLY_TIME;
     let OwnedGate { ownership, gate, has_read } = &*find(&shared, &entity, &limits).await?;
@@ -130,7 +130,7 @@ pub(super) async fn request(runner: Arc<Runner>, activity: &'static str, shared:
         let limits = [settings.limit, settings.limit_per_key];
         let free = settings.concurrency.saturating_sub(running.len());
         let report = Report { node, sequence, limits, running, free, wants };
-        let reply = if shared.has_level(LEVEL) {
+        let reply = if shared.releases.has_level(LEVEL) {
             local = None;
             dispatch::ask(&shared, &address, &report, (true, deadline(REPORT_TIMEOUT))).await
         } else {

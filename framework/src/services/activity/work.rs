@@ -167,7 +167,7 @@ async fn record(
     retry_after: Option<Duration>,
 ) -> Option<Duration> {
     let CallWork { mailbox, number, call, .. } = work;
-    let retry_after = retry_after.filter(|_| mailbox.kind.shared.has_level(10));
+    let retry_after = retry_after.filter(|_| mailbox.kind.shared.releases.has_level(10));
     let delay = plan_retry(runner, work, &ended, (call.failures, retry_after))?;
     let retry_at = mailbox.kind.shared.env.clock.now().plus(delay);
     let attempt = FailedAttempt { revision: call.revision, error: ended.err()?, retry_at };

@@ -68,7 +68,7 @@ impl<A: SingletonActor> SingletonRef<A> {
         A: Accept<C>,
     {
         let shared = &self.shared;
-        shared.check_open()?;
+        shared.status.check_open()?;
         let shard = shard_of(A::NAME, A::ON_LEADER, shared.map.initial())?;
         let to = address(A::NAME, shard, &shared.map.get())?;
         let call = Call::of(&command).map_err(AskError::Codec)?;

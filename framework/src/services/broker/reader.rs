@@ -218,12 +218,12 @@ impl Reader<'_> {
             source.broker.read(&source.topic, self.partition, cursor.next).ready_chunks(CHUNK);
         loop {
             // The broker's last error is not why the reader waits here.
-            if !self.window.lock().has_room() || self.node.shared.memory.is_full() {
+            if !self.window.lock().has_room() || self.node.shared.capacity.memory.is_full() {
                 self.update(|read| read.error = None);
             }
             until(&self.completed, || self.window.lock().has_room().then_some(())).await;
             // No limit applies to a record once it is sent.
-            while self.node.shared.memory.is_full() {
+            while self.node.shared.capacity.memory.is_full() {
                 self.window.lock().lacks_memory = true;
                 sleep(INTERVAL).await;
             }

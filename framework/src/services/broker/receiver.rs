@@ -146,8 +146,7 @@ async fn execute(
         return Ok(Some(MULTI_SITE.to_owned()));
     }
     let origin = Origin::Record { from: from.clone(), number: *number, after };
-    let (origin, metadata) = (Some(Box::new(origin)), route.metadata.clone());
-    let options = Options { origin, metadata, ..Options::default() };
+    let options = Options::durable(origin, route.metadata.clone());
     let reply =
         dispatch(shared, &route.to, &route.call, options, (true, deadline(COMMAND_TIMEOUT)));
     Ok(abandonment(&reply.await?))

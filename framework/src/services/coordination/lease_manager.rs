@@ -34,7 +34,8 @@ impl LeaseManager {
         let first = *self.wall.get_or_init(|| wall);
         // The offset prevents a clock that was set back by an hour from yielding a time before the
         // start.
-        shared.start + std::time::Duration::from_millis((wall + 7_200_000).saturating_sub(first))
+        shared.time.start
+            + std::time::Duration::from_millis((wall + 7_200_000).saturating_sub(first))
     }
 
     /// Returns whether a lease entity's key is from before or after its shard's current map.

@@ -236,7 +236,8 @@ impl Inner {
                 | AskError::Lost { .. }
         );
         // A node that is shutting down reports the same errors for its remote requests.
-        is_transient && self.shared.upgrade().is_some_and(|shared| shared.check_open().is_ok())
+        is_transient
+            && self.shared.upgrade().is_some_and(|shared| shared.status.check_open().is_ok())
     }
 
     /// Returns the entity with a stored key, which may name a tenant.

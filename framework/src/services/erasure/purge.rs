@@ -149,7 +149,7 @@ pub(super) async fn purge(service: &Erasures) -> Result<(), BoxError> {
         let mut charged_at = charged_at.lock();
         if charged_at.elapsed() >= CHARGE_INTERVAL {
             let rest = node.journal.rest_after(charged_at.elapsed());
-            if began.elapsed() < PACED_FOR && !node.is_closing() {
+            if began.elapsed() < PACED_FOR && !node.status.is_closing() {
                 node.env.offload.pause(rest);
             }
             *charged_at = Instant::now();

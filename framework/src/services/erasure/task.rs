@@ -74,7 +74,7 @@ async fn run(service: Arc<Erasures>) {
     };
     tokio::select! {
         biased;
-        () = service.shared.closing() => {}
+        () = service.shared.status.closing() => {}
         () = watch(&service, [&to_sweep, &to_prepare, &to_purge, &to_complete]) => {}
         () = sweep => {}
         () = prepare => {}

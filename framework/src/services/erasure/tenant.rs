@@ -37,7 +37,7 @@ pub(crate) async fn erase(
         return Err(EraseError::Unsupported { reason });
     }
     // An earlier release's owner would not enforce the tombstone.
-    shared.check_level(10)?;
+    shared.releases.check_level(10)?;
     let mut all = TenantErasure { erased: 0, is_finished: true, committed: Timestamp(0) };
     loop {
         let count = shared.map.count();

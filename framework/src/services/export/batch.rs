@@ -58,7 +58,7 @@ pub(crate) async fn import_batch(
         return Ok(report);
     }
     if parts.values().flatten().flat_map(|part| &part.streams).any(Stream::may_have_work) {
-        shared.check_level(imported_work::LEVEL)?;
+        shared.releases.check_level(imported_work::LEVEL)?;
     }
     let send = |(shard, parts)| send(shared, step, parts).map(move |sent| (shard, sent)).boxed();
     let asks: Vec<_> = parts.into_iter().map(send).collect();

@@ -45,10 +45,10 @@ impl Cut {
     pub(super) async fn take(shared: &Arc<NodeContext>) -> Result<Self, AskError> {
         let (until, mut backoff) = (deadline(TIMEOUT), BACKOFF);
         // A member that has just joined has yet to report its level.
-        while shared.check_level(10).is_err() && Instant::now() < until {
+        while shared.releases.check_level(10).is_err() && Instant::now() < until {
             sleep(backoff.advance()).await;
         }
-        shared.check_level(10)?;
+        shared.releases.check_level(10)?;
         let _renewing = AbortOnDrop::new(&spawn(keep_paused(shared.clone()).boxed()));
         loop {
             if let Some(marks) = attempt(shared, &shared.map.get()).await? {
@@ -70,7 +70,7 @@ impl Cut {
 }
 
 async fn keep_paused(shared: Arc<NodeContext>) {
-    while shared.closed_error().is_none() {
+    while shared.status.closed_error().is_none() {
         sleep(RENEWAL).await;
         // A read fails if a lapse of the pause has affected it.
         let _ =
@@ -109,7 +109,7 @@ async fn ask_all<T: DeserializeOwned>(
 
 /// Pauses the snapshots that would replace events, and returns where a shard's log ends.
 pub(super) async fn mark(shared: &NodeContext, shard: ShardId) -> Result<Mark, AskError> {
-    let until = shared.millis(deadline(PAUSE));
+    let until = shared.time.millis(deadline(PAUSE));
     shared.observed.exporting_until.fetch_max(until, SeqCst);
     let position = shared.journal.end(shard).await.map_err(AskError::journal)?;
     Ok(Mark { position, at: shared.env.clock.now() })

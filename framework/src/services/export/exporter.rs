@@ -115,7 +115,7 @@ pub(crate) async fn export(
         }
     }
     let start = first_line(&shared);
-    let budget = shared.memory.streams.clone();
+    let budget = shared.capacity.memory.streams.clone();
     if has_states {
         let mut wanted = filter.entities(tenant.as_ref());
         if wanted.kinds.is_empty() {

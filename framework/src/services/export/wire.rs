@@ -233,7 +233,7 @@ pub(super) async fn ask(
             Err(error) => error,
         };
         let give_up_at = *give_up_at.get_or_insert_with(|| deadline(SPLIT_PATIENCE).min(until));
-        let may_be_split = shared.router.is_some() && shared.closed_error().is_none();
+        let may_be_split = shared.router.is_some() && shared.status.closed_error().is_none();
         if !(may_be_split && error.is_transient() && Instant::now() + RETRY_DELAY < give_up_at) {
             break error;
         }

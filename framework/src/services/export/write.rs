@@ -280,7 +280,7 @@ async fn enter(
     let work = system_state(shared, &entity).await.map(|it| (it.due(), it.pending_import()));
     let (due, import) =
         work.map_err(|reason| AskError::unavailable(shard, format!("{entity}: {reason}")))?;
-    let (Some(due), Some(wakeups)) = (due, shared.wakeups.get()) else { return Ok(None) };
+    let (Some(due), Some(wakeups)) = (due, shared.wakeups()) else { return Ok(None) };
     let (sender, entered) = oneshot::channel();
     wakeups.enter(&entity, shard, Some(due), false, Box::new(|result| drop(sender.send(result))));
     entered.await.unwrap_or(Err(AskError::ShuttingDown)).map(|()| import)

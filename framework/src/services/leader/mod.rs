@@ -150,7 +150,7 @@ impl Leader {
             let shared = inner.shared.clone();
             let now = tokio::select! {
                 biased;
-                () = shared.closing() => return None,
+                () = shared.status.closing() => return None,
                 now = inner.differs_from(last) => now,
             };
             Some((now.clone(), (inner, Some(now))))
@@ -212,7 +212,7 @@ impl Leader {
         let call = encoded(&command)?;
         let mut last = LeaderError::NotLeader { leader: None };
         while Instant::now() < until {
-            if self.inner.shared.closed_error().is_some() {
+            if self.inner.shared.status.closed_error().is_some() {
                 return Err(LeaderError::ShuttingDown);
             }
             match self.inner.attempt(call.clone(), until).await {
@@ -279,7 +279,7 @@ impl Inner {
     }
 
     fn token(&self) -> Option<Term> {
-        self.shared.check_open().ok()?;
+        self.shared.status.check_open().ok()?;
         self.hold()?.exclusive_epoch().filter(|_| self.shared.admission.is_active())
     }
 

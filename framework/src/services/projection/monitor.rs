@@ -150,7 +150,7 @@ pub(super) async fn run(
     };
     tokio::select! {
         biased;
-        () = shared.closing() => {}
+        () = shared.status.closing() => {}
         () = refresh => {}
         () = list => {}
         () = delete => {}

@@ -233,7 +233,7 @@ impl<'a> Session<'a> {
         items: Vec<&Item>,
         through: Position,
     ) -> Result<(), SinkError> {
-        let is_upgrading = self.shared.mixed_versions.load(Relaxed);
+        let is_upgrading = self.shared.releases.are_mixed.load(Relaxed);
         if items.iter().any(|it| self.plan.ignores_fields(&it.record)) {
             self.allow_ignoring(is_upgrading).await?;
         }
@@ -248,7 +248,7 @@ impl<'a> Session<'a> {
             handled.advance(&items, through);
         }
         self.at = through;
-        match self.rewrites.filter(|_| self.shared.has_level(LATE_ERASURES_LEVEL)) {
+        match self.rewrites.filter(|_| self.shared.releases.has_level(LATE_ERASURES_LEVEL)) {
             _ if !erases => {}
             Some(rewrites) => {
                 self.erased_at = through;
@@ -260,7 +260,8 @@ impl<'a> Session<'a> {
         self.save_at.get_or_insert_with(|| match self.plan.reader.is_local {
             // All shards flush at the same time, so that they can share a commit.
             true => {
-                self.shared.start + Duration::from_secs(self.shared.start.elapsed().as_secs() + 1)
+                self.shared.time.start
+                    + Duration::from_secs(self.shared.time.start.elapsed().as_secs() + 1)
             }
             false => Instant::now() + SAVE_AFTER,
         });

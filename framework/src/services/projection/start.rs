@@ -165,14 +165,14 @@ async fn supervise_local(shared: Arc<NodeContext>, team: Arc<Team>, shard: Shard
     loop {
         let began = Instant::now();
         let ran = worker::run(team.clone(), template.next_run()).await;
-        let (Err(error), None) = (ran, shared.closed_error()) else { return };
+        let (Err(error), None) = (ran, shared.status.closed_error()) else { return };
         tracing::warn!(name = &*name, %error, "projection worker failed; restarting it");
         if began.elapsed() >= backoff.max {
             backoff = RESTART;
         }
         tokio::select! {
             biased;
-            () = shared.closing() => return,
+            () = shared.status.closing() => return,
             () = sleep(backoff.advance()) => {}
         }
     }

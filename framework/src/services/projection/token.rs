@@ -147,7 +147,7 @@ impl Owners for Arc<NodeContext> {
                 Request::Wait { name, position, entity }
                     if readers.versions(&name).iter().any(|reader| reader.is_local) =>
                 {
-                    self.check_open()?;
+                    self.status.check_open()?;
                     Ok(owner::wait_here(readers, &name, (shard, position), entity).await)
                 }
                 request => owner::ask(self, (shard, map), request).await,

@@ -88,7 +88,7 @@ pub(super) async fn run(team: Arc<Team>, singleton: Singleton) -> Result<(), Box
     let reader = &team.plan.reader;
     await_tier(&shared).await;
     let _running = team.running.read().await;
-    shared.check_open()?;
+    shared.status.check_open()?;
     let mut guard =
         ReportGuard { shared: &shared, team: &team, shard: singleton.shard(), error: None };
     let name = reader.name;
@@ -115,7 +115,7 @@ pub(super) async fn run(team: Arc<Team>, singleton: Singleton) -> Result<(), Box
 async fn await_tier(shared: &NodeContext) {
     let is_missing = || shared.journal.tier().is_some_and(|tier| !tier.status().is_attached);
     let end = deadline(TIER_PATIENCE);
-    while is_missing() && Instant::now() < end && shared.closed_error().is_none() {
+    while is_missing() && Instant::now() < end && shared.status.closed_error().is_none() {
         sleep(TIER_PATIENCE / 40).await;
     }
 }
@@ -298,7 +298,7 @@ impl Run<'_> {
     /// Waits until the worker should finish.
     async fn ending(&self) {
         match self.team.plan.reader.is_local {
-            true => self.shared.closing().await,
+            true => self.shared.status.closing().await,
             false => self.worker.singleton.ending().await,
         }
     }
@@ -371,7 +371,7 @@ impl Run<'_> {
             _ => Fuse::terminated(),
         });
         let mut flushing = Fuse::terminated();
-        let (mut flush_began, mut flush_from) = (shared.start, shared.start);
+        let (mut flush_began, mut flush_from) = (shared.time.start, shared.time.start);
         let mut goal = Some((end, Instant::now()));
         let mut recheck_at = Instant::now() + RECHECK_INTERVAL;
         let mut checked = session.at;
@@ -420,8 +420,8 @@ impl Run<'_> {
                 flushed = &mut flushing => {
                     session.flushed(flushed?);
                     if plan.allows_late_flush {
-                        let uptime = shared.start.elapsed();
-                        flush_from = shared.start + next_flush(uptime, flush_began.elapsed());
+                        let uptime = shared.time.start.elapsed();
+                        flush_from = shared.time.start + next_flush(uptime, flush_began.elapsed());
                     }
                     session.read_due().await
                 }

@@ -126,7 +126,7 @@ impl Filler {
         let task = spawn(Box::pin(async move {
             let closing = async {
                 match source.node() {
-                    Some(shared) => shared.closing().await,
+                    Some(shared) => shared.status.closing().await,
                     None => pending().await,
                 }
             };

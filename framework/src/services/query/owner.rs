@@ -54,7 +54,7 @@ pub(crate) fn inbound(shared: Arc<NodeContext>, inbound: InboundCommand) {
         let until = options.deadline.unwrap_or_else(|| deadline(2 * LONG_POLL));
         let answer = tokio::select! {
             biased;
-            () = shared.closing() => Err(AskError::ShuttingDown),
+            () = shared.status.closing() => Err(AskError::ShuttingDown),
             answer = timeout_at(until, answer(&shared, shard, request, is_client)) => {
                 answer.unwrap_or(Err(AskError::Timeout { entity }))
             }

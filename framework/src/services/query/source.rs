@@ -48,7 +48,7 @@ impl Source {
 
     pub(super) fn budget(&self) -> &Arc<StreamBudget> {
         match self {
-            Self::Node(shared) => &shared.memory.streams,
+            Self::Node(shared) => &shared.capacity.memory.streams,
             Self::Client(client) => client.budget(),
         }
     }
@@ -63,7 +63,7 @@ impl Source {
     /// Returns why this node or client can no longer read, if that is so.
     pub(crate) fn closed_error(&self) -> Option<AskError> {
         match self {
-            Self::Node(shared) => shared.closed_error(),
+            Self::Node(shared) => shared.status.closed_error(),
             Self::Client(client) => client.is_closed().then_some(AskError::ShuttingDown),
         }
     }

@@ -97,12 +97,12 @@ impl Scanner {
 
     /// Fails unless a step is worth repeating.
     fn failed(&self, shard: ShardId, error: AskError, until: Instant) -> Result<(), AskError> {
-        let may_pass = error.is_transient() && self.shared.closed_error().is_none();
+        let may_pass = error.is_transient() && self.shared.status.closed_error().is_none();
         if may_pass && Instant::now() + RETRY_DELAY < until {
             return Ok(());
         }
         if matches!(error, AskError::UnknownCommand { .. }) {
-            self.shared.check_level(10)?;
+            self.shared.releases.check_level(10)?;
         }
         Err(match error {
             AskError::Timeout { .. } | AskError::Lost { .. } | AskError::OutcomeUnknown { .. } => {

@@ -81,8 +81,7 @@ impl Service for SchemaService {
             if !node.quiet {
                 recorder.record_locally(is_alone).await?;
             }
-            // This is set only here.
-            let _ = node.shared.shapes.set(recorder.catalog().clone());
+            node.catalog = recorder.catalog().clone();
             self.recorder = (!node.quiet).then_some(recorder);
             Ok(())
         })

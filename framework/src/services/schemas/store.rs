@@ -136,7 +136,7 @@ async fn execute(
     version: u16,
     payload: &[u8],
 ) -> Result<Bytes, AskError> {
-    shared.check_open()?;
+    shared.status.check_open()?;
     let journal = &*shared.journal;
     if command != Read::NAME || !journal.has_replica(SHARD) {
         shared.check_accepts(SHARD)?;

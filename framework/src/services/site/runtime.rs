@@ -118,7 +118,7 @@ impl SiteRuntime {
     /// Returns the epoch under which the node owns a shard, whatever the role.
     #[must_use]
     pub fn epoch(&self, shard: ShardId) -> Option<Term> {
-        self.shared.shard(shard)?.hold.epoch().filter(|_| self.shared.check_open().is_ok())
+        self.shared.shard(shard)?.hold.epoch().filter(|_| self.shared.status.check_open().is_ok())
     }
 
     /// Returns whether the node owns a shard or is claiming it.

@@ -124,7 +124,7 @@ impl Inspector {
         let kind = table.of.as_ref().and_then(|kind| self.shared.registry(kind));
         let format = Arc::new(Format { table, filter, schemas, kind });
         let reader = Reader { inspector: self.clone(), format, position, rows: Some(0) };
-        Ok(metered(self.shared.memory.streams.clone(), reader).boxed())
+        Ok(metered(self.shared.capacity.memory.streams.clone(), reader).boxed())
     }
 }
 

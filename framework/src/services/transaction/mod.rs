@@ -380,7 +380,7 @@ fn admit(shared: &NodeContext, parts: &[Part]) -> Result<(), TransactionError> {
     if let Some(first) = parts.first() {
         // The coordinator would accept the transaction however short memory is.
         shared.check_memory();
-        shared.memory.admit().map_err(|error| failed(first, error))?;
+        shared.capacity.memory.admit().map_err(|error| failed(first, error))?;
     }
     for (at, part) in parts.iter().enumerate() {
         let is_of_tenant = |other: &&Part| other.entity.tenant() == part.entity.tenant();

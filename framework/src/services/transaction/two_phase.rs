@@ -363,7 +363,7 @@ async fn notify(shared: &Arc<NodeContext>, to: &EntityId, tx: &TxId, number: Opt
         tracing::debug!(entity = %to, %error, "failed to deliver the transaction decision");
         // Checked after the first try, so that a node that is shutting down still unlocks the
         // entities it can reach.
-        if shared.closed_error().is_some() || Instant::now() >= until {
+        if shared.status.closed_error().is_some() || Instant::now() >= until {
             return false;
         }
         sleep(NOTIFY_RETRY_DELAY).await;

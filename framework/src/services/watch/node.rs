@@ -76,7 +76,7 @@ impl<E: EventSourced> Connection for EntityRef<E> {
     }
 
     fn budget(&self) -> &Arc<StreamBudget> {
-        &self.kind.shared.memory.streams
+        &self.kind.shared.capacity.memory.streams
     }
 
     fn admit(&self) -> Result<Duration, AskError> {
@@ -84,7 +84,7 @@ impl<E: EventSourced> Connection for EntityRef<E> {
     }
 
     fn closed_error(&self) -> Option<AskError> {
-        self.kind.shared.closed_error()
+        self.kind.shared.status.closed_error()
     }
 
     fn ask(&self, read: Read, tries: (bool, Instant)) -> BoxFuture<'_, Result<Reply, AskError>> {
@@ -92,7 +92,7 @@ impl<E: EventSourced> Connection for EntityRef<E> {
         Box::pin(async move {
             tokio::select! {
                 biased;
-                () = shared.closing() => Err(AskError::ShuttingDown),
+                () = shared.status.closing() => Err(AskError::ShuttingDown),
                 reply = dispatch::ask(shared, &self.id, &read, tries) => reply,
             }
         })

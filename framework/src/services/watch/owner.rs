@@ -42,7 +42,7 @@ const REPLY_MARGIN: Duration = Duration::from_secs(5);
 pub(super) async fn answer(inbound: Inbound<Read>) -> Result<Reply, AskError> {
     let Inbound { shared, entity, options, command, .. } = inbound;
     let request = command.request.0;
-    if request.phase == Phase::Open && options.from_client {
+    if request.phase == Phase::Open && options.is_from_client() {
         shared.admit_caller(&entity, 1)?;
     }
     let map = shared.map.get();
@@ -64,7 +64,7 @@ pub(super) async fn answer(inbound: Inbound<Read>) -> Result<Reply, AskError> {
     };
     let reply = tokio::select! {
         biased;
-        () = shared.closing() => return Err(AskError::ShuttingDown),
+        () = shared.status.closing() => return Err(AskError::ShuttingDown),
         () = hold.lost(epoch) => None,
         reply = shared.map.unless_split(shard, &map, work) => reply.transpose()?,
     };

@@ -39,7 +39,7 @@ pub(super) struct Waiters(DashMap<EntityId, watch::Sender<Option<End>>>);
 pub(super) async fn ask(shared: &Arc<NodeContext>, run: &EntityId) -> Option<End> {
     tokio::select! {
         biased;
-        () = shared.closing() => None,
+        () = shared.status.closing() => None,
         end = dispatch::ask(shared, run, &Await, (false, deadline(2 * WAIT))) => end.ok()?,
     }
 }
@@ -59,7 +59,7 @@ pub(super) async fn answer(inbound: Inbound<Await>) -> Result<Option<End>, AskEr
     };
     tokio::select! {
         biased;
-        () = shared.closing() => {}
+        () = shared.status.closing() => {}
         _ = timeout(WAIT, wait) => {}
     }
     let end = ended.borrow().clone();

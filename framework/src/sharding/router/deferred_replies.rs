@@ -158,7 +158,10 @@ mod tests {
 
     use super::*;
     use crate::{
-        entity::{erased_effect::Options, error::AskError},
+        entity::{
+            erased_effect::{Options, Source},
+            error::AskError,
+        },
         net::mock_transport::{MockTransport, PEER, Wire},
         sharding::router::{Router, wire::Frame},
     };
@@ -250,8 +253,10 @@ mod tests {
     async fn large_command_does_not_delay_heartbeats() {
         let link = LimitedLink::new(usize::MAX);
         let router = Router::for_test(link.clone());
-        for (bytes, is_tell) in [(0, false), (BULK_THRESHOLD, false), (BULK_THRESHOLD, true)] {
-            let options = Options { is_tell, ..Options::default() };
+        for (bytes, source) in
+            [(0, Source::Ask), (BULK_THRESHOLD, Source::Ask), (BULK_THRESHOLD, Source::Tell)]
+        {
+            let options = Options::from(source);
             let until = Instant::now() + Duration::from_secs(1);
             let error = router.rejection(bytes, options, until).await;
             assert!(matches!(error, AskError::Timeout { .. }), "the mock link never replies");

@@ -70,7 +70,10 @@ pub(crate) use self::{
 use crate::{
     codec::command::Command,
     entity::{
-        envelope::RemoteReply, erased_effect::Options, error::AskError, system_state::Origin,
+        envelope::RemoteReply,
+        erased_effect::{Options, Source},
+        error::AskError,
+        system_state::Origin,
     },
     net::{framing::Rejection, link::is_client, pending_requests::PendingRequests},
     support::task::deadline,
@@ -318,13 +321,13 @@ impl Router {
             metadata: options.metadata.clone(),
         };
         let unavailable = |reason: String| AskError::Unavailable { shard: shard(), reason };
-        let frame = match options.origin.as_deref().and_then(Sender::of) {
+        let frame = match options.origin().and_then(Sender::of) {
             Some(sender) => Frame::Deliver { ask, sender },
             None => Frame::Ask(ask),
         };
         let frame = frame.encode().map_err(unavailable)?;
         // Fire-and-forget commands must arrive in order, so they all use one lane.
-        let sent = match options.is_tell || class_of(&frame) == Priority::Data {
+        let sent = match options.is_tell() || class_of(&frame) == Priority::Data {
             true => {
                 self.send_batched(to, (frame, Purpose::Command(request.id)), request.has_company)
             }
@@ -433,18 +436,21 @@ impl Router {
         // An ordered command that this node has admitted must go back to its queue, not to a relay.
         let elsewhere = place.and_then(|_| host.check_owner(shard).err());
         let pass_on = pass_on && (place.is_none() || elsewhere.is_some());
+        let source = match (origin, is_client(from), is_tell) {
+            (Some(origin), ..) => Source::Durable(origin),
+            (None, false, false) => Source::Ask,
+            (None, false, true) => Source::Tell,
+            (None, true, false) => Source::ClientAsk,
+            (None, true, true) => Source::ClientTell,
+        };
         let options = Options {
+            source,
             request_id,
             expected_revision: ask.expected_revision.map(Seq),
             arrived: None,
             lease_read: ask.lease_read,
             deadline: (!is_tell).then_some(until),
-            is_tell,
             ticket: None,
-            is_send: false,
-            timer: false,
-            from_client: is_client(from),
-            origin,
             metadata: ask.metadata,
             ack: ask.ack,
         };

@@ -274,7 +274,7 @@ impl TellQueue {
     /// Starts an attempt at the round's next place. One on another node is sent by its first poll.
     fn attempt(&self, state: &State, command: &OwnedCommand, until: Instant) -> Attempt {
         let (router, command) = (self.router.clone(), command.clone());
-        let (sender, is_tell) = (router.tells.sender, command.options.is_tell);
+        let (sender, is_tell) = (router.tells.sender, command.options.is_tell());
         let place = Place { sender, round: state.round, index: state.next, is_tell };
         match (state.path, self.router.host.get()) {
             (Path::Direct(to) | Path::Relayed(to), _) => {
