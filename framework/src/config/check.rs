@@ -3,8 +3,8 @@
 use super::{
     cluster::{DiscoverySection, TimingSection},
     error::{ConfigError, Problem},
+    provenance::PROGRAM,
     sections::Config,
-    sources::PROGRAM,
 };
 
 impl Config {

@@ -7,8 +7,8 @@ use std::path::Path;
 
 use super::{
     error::{ConfigError, Problem},
+    provenance::{DEFAULT, Document, Sources},
     sections::Config,
-    sources::{DEFAULT, Document, Sources},
     value::unquote,
     variables::{CONFIG, is_ours, unknown},
 };

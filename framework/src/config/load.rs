@@ -6,9 +6,9 @@ use serde_json::Value;
 
 use super::{
     error::{ConfigError, Problem},
+    provenance::{DEFAULT, Document, PROGRAM, Provenance, Sources},
     resolve::{DATA_DIR, NUMBER, Resolved},
     sections::Config,
-    sources::{DEFAULT, Document, PROGRAM, Provenance, Sources},
     value::unquote,
     variables::{CONFIG, is_ours},
 };

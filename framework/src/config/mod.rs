@@ -48,6 +48,7 @@ mod log;
 mod node_number;
 mod paths;
 mod projections;
+mod provenance;
 mod quantity;
 mod registered;
 mod reloadable;

@@ -15,7 +15,8 @@ use super::{
     kind::Kind,
     node_number,
     paths::{Candidates, Found, absolute, holds_data, is_in_home},
-    sources::{DEFAULT, Given, Sources},
+    provenance::{DEFAULT, Sources},
+    sources::Given,
     value::{Raw, convert, unquote},
     variables::{self, Expander},
 };
