@@ -1,7 +1,5 @@
 //! Customer accounts. A checkout reserves money here, and later captures or releases it.
 
-#![allow(missing_docs, reason = "field and variant names are self-explanatory")]
-
 use std::collections::BTreeMap;
 
 use duractor::prelude::*;
@@ -41,32 +39,6 @@ pub struct Deposit {
     pub cents: u64,
 }
 
-/// Reserves money for an order.
-#[derive(Debug, Clone, Command)]
-#[command(reply = Result<(), Declined>, name = "reserve")]
-pub struct Reserve {
-    pub order: String,
-    pub cents: u64,
-}
-
-/// Transfers the reserved money to the shop after the order has shipped.
-#[derive(Debug, Clone, Command)]
-#[command(reply = Result<(), Declined>, name = "capture")]
-pub struct Capture {
-    pub order: String,
-}
-
-/// Frees the reserved money after the order has failed.
-#[derive(Debug, Clone, Command)]
-#[command(reply = Result<(), Declined>, name = "release")]
-pub struct Release {
-    pub order: String,
-}
-
-#[derive(Debug, Clone, Command)]
-#[command(reply = Account, name = "look")]
-pub struct LookAt;
-
 /// Reason why an account rejects a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Declined {
@@ -83,12 +55,8 @@ pub enum Declined {
 /// The account entity kind, keyed by customer.
 pub struct Accounts;
 
-impl EventSourced for Accounts {
-    const KIND: &'static str = "account";
-    type State = Account;
-    type Event = AccountEvent;
-    type Commands = (Deposit, Reserve, Capture, Release, LookAt);
-
+#[entity(kind = "account")]
+impl Accounts {
     fn apply(account: &mut Account, event: &AccountEvent) {
         match event {
             AccountEvent::Deposited { cents } => account.free_cents += cents,
@@ -109,64 +77,52 @@ impl EventSourced for Accounts {
     fn settings(&self) -> EntitySettings {
         EntitySettings::default().snapshot_every(100).active_limit(IN_MEMORY)
     }
-}
 
-type AccountEffect = Effect<Accounts, Result<(), Declined>>;
-
-/// Persists `event` if money is reserved for `order`, and rejects the command otherwise.
-fn reserved(account: &Account, order: String, event: fn(String) -> AccountEvent) -> AccountEffect {
-    match account.reserved.contains_key(&order) {
-        true => Accounts::persist(event(order)).reply_with(Ok(())),
-        false => Effect::reply(Err(Declined::NotReserved { order })),
-    }
-}
-
-impl Handle<Deposit> for Accounts {
-    fn handle(
-        &self,
-        account: &Account,
-        Deposit { cents }: Deposit,
-        _: &Context,
-    ) -> Effect<Self, Result<Account, Declined>> {
+    #[handle]
+    fn deposit(account: &Account, deposit: Deposit) -> Result<Effect<Self, Account>, Declined> {
+        let Deposit { cents } = deposit;
         let all = account.spent_cents.saturating_add(account.reserved.values().sum());
-        if all.checked_add(account.free_cents).and_then(|all| all.checked_add(cents)).is_none() {
-            return Effect::reply(Err(Declined::TooMuch));
-        }
-        Self::persist(AccountEvent::Deposited { cents }).reply(|account| Ok(account.clone()))
+        let total = all.checked_add(account.free_cents).and_then(|all| all.checked_add(cents));
+        total.ok_or(Declined::TooMuch)?;
+        Ok(Self::persist(AccountEvent::Deposited { cents }).reply(Account::clone))
     }
-}
 
-impl Handle<Reserve> for Accounts {
-    fn handle(
-        &self,
+    /// Reserves money for an order.
+    #[command(name = "reserve")]
+    pub fn reserve(
         account: &Account,
-        Reserve { order, cents }: Reserve,
-        _: &Context,
-    ) -> AccountEffect {
+        order: String,
+        cents: u64,
+    ) -> Result<Effect<Self, ()>, Declined> {
         if account.reserved.contains_key(&order) {
-            return Effect::reply(Err(Declined::Reserved { order }));
+            return Err(Declined::Reserved { order });
         }
         if account.free_cents < cents {
-            return Effect::reply(Err(Declined::TooLittle { free_cents: account.free_cents }));
+            return Err(Declined::TooLittle { free_cents: account.free_cents });
         }
-        Self::persist(AccountEvent::Reserved { order, cents }).reply_with(Ok(()))
+        Ok(Self::persist(AccountEvent::Reserved { order, cents }).no_reply())
     }
-}
 
-impl Handle<Capture> for Accounts {
-    fn handle(&self, account: &Account, Capture { order }: Capture, _: &Context) -> AccountEffect {
-        reserved(account, order, |order| AccountEvent::Captured { order })
+    /// Transfers the reserved money to the shop after the order has shipped.
+    #[command(name = "capture")]
+    pub fn capture(account: &Account, order: String) -> Result<Effect<Self, ()>, Declined> {
+        match account.reserved.contains_key(&order) {
+            true => Ok(Self::persist(AccountEvent::Captured { order }).no_reply()),
+            false => Err(Declined::NotReserved { order }),
+        }
     }
-}
 
-impl Handle<Release> for Accounts {
-    fn handle(&self, account: &Account, Release { order }: Release, _: &Context) -> AccountEffect {
-        reserved(account, order, |order| AccountEvent::Released { order })
+    /// Frees the reserved money after the order has failed.
+    #[command(name = "release")]
+    pub fn release(account: &Account, order: String) -> Result<Effect<Self, ()>, Declined> {
+        match account.reserved.contains_key(&order) {
+            true => Ok(Self::persist(AccountEvent::Released { order }).no_reply()),
+            false => Err(Declined::NotReserved { order }),
+        }
     }
-}
 
-impl Handle<LookAt> for Accounts {
-    fn handle(&self, account: &Account, _: LookAt, _: &Context) -> Effect<Self, Account> {
-        Effect::reply(account.clone())
+    #[command(name = "look")]
+    pub fn look_at(account: &Account) -> Account {
+        account.clone()
     }
 }

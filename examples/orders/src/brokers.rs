@@ -2,7 +2,7 @@
 
 use clap::Args;
 use duractor::{
-    NodeBuilder,
+    BoxError, NodeBuilder,
     broker::{Broker, Source, publish},
     config::Config,
 };
@@ -10,7 +10,7 @@ use duractor::{
 use crate::account::{Accounts, Deposit};
 
 /// Options for a broker. The configuration has its other settings.
-#[derive(Args, Debug, Clone, Default)]
+#[derive(Args, Default)]
 #[group(skip)]
 pub(crate) struct Options {
     /// Read deposits from the topic `deposits` of this Kafka cluster, and publish the accounts'
@@ -55,11 +55,8 @@ impl Options {
     }
 
     /// Connects the accounts to the broker that the flags or the configuration name, if any.
-    pub(crate) fn add(
-        &self,
-        mut node: NodeBuilder,
-        mut config: Config,
-    ) -> Result<NodeBuilder, Box<dyn std::error::Error>> {
+    pub(crate) fn add(&self, node: NodeBuilder, config: &Config) -> Result<NodeBuilder, BoxError> {
+        let mut config = config.clone();
         #[cfg(feature = "kafka")]
         config.kafka.servers.extend(self.kafka.clone());
         #[cfg(feature = "nats")]
@@ -67,15 +64,14 @@ impl Options {
             config.nats.url = url.clone().into();
         }
         match (config.kafka.servers.is_empty(), config.nats.url.expose().is_empty()) {
-            (true, true) => {}
-            (false, false) => return Err("this service uses either Kafka or NATS, not both".into()),
+            (true, true) => Ok(node),
+            (false, false) => Err("this service uses either Kafka or NATS, not both".into()),
             #[cfg(feature = "kafka")]
-            (false, _) => node = connect(node, self.kafka(&config)?),
+            (false, _) => Ok(connect(node, self.kafka(&config)?)),
             #[cfg(feature = "nats")]
-            (_, false) => node = connect(node, duractor_brokers::Nats::new(&config.nats)?),
+            (_, false) => Ok(connect(node, duractor_brokers::Nats::new(&config.nats)?)),
             #[cfg(not(all(feature = "kafka", feature = "nats")))]
-            _ => return Err("this program was built without the feature for that broker".into()),
+            _ => Err("this program was built without the feature for that broker".into()),
         }
-        Ok(node)
     }
 }

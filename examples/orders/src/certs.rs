@@ -1,65 +1,60 @@
 //! `orders certs`: generates a CA, node certificates and node configurations for a local cluster.
 
-use std::{error::Error, fmt::Write, fs, net::SocketAddr, path::PathBuf};
+use std::{
+    fs,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+};
 
 use clap::Args;
-use duractor::link::dev::DevCa;
+use duractor::{BoxError, link::dev::DevCa};
 
 /// Options for a TLS-secured cluster on this machine.
-#[derive(Args, Debug, Clone)]
+#[derive(Args)]
 pub struct Options {
     /// Directory for the certificates and configurations. Created if necessary.
     #[arg(long, value_name = "DIR", default_value = "orders-cluster")]
-    pub dir: PathBuf,
+    dir: PathBuf,
     /// Name of the cluster. It is stored in the certificates, so nodes of other clusters are
     /// rejected.
     #[arg(long, value_name = "NAME", default_value = "orders")]
-    pub cluster: String,
+    cluster: String,
     /// Number of nodes.
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
-    pub nodes: u16,
+    nodes: u16,
     /// Cluster port of the first node. The other nodes use the following ports.
     #[arg(long, value_name = "PORT", default_value_t = 7001)]
-    pub first_port: u16,
+    first_port: u16,
 }
 
 /// Generates the files and prints the paths of the configurations.
-///
-/// # Errors
-///
-/// Returns an error if a file cannot be written.
-pub fn run(options: &Options) -> Result<(), Box<dyn Error>> {
-    let port = |n: u16| options.first_port + n - 1;
-    let addresses = (1..=options.nodes).map(|n| SocketAddr::from(([127, 0, 0, 1], port(n))));
-    for config in write(options, &addresses.collect::<Vec<_>>())? {
+pub(crate) fn run(Options { dir, cluster, nodes, first_port }: Options) -> Result<(), BoxError> {
+    let addresses = (0..nodes).map(|n| SocketAddr::from(([127, 0, 0, 1], first_port + n)));
+    for config in write(&dir, &cluster, &Vec::from_iter(addresses))? {
         println!("{}", config.display());
     }
     Ok(())
 }
 
-/// Writes the certificates and one node configuration per address. Returns the paths of the
-/// configurations.
-///
-/// # Errors
-///
-/// Returns an error if a file cannot be written.
-pub fn write(options: &Options, addresses: &[SocketAddr]) -> Result<Vec<PathBuf>, Box<dyn Error>> {
-    let Options { dir, cluster, .. } = options;
-    let ca = DevCa::create(dir.join("certs"), cluster)?;
-    let quoted: Vec<_> = addresses.iter().map(|address| format!("\"{address}\"")).collect();
-    let seeds = quoted.join(", ");
-    let mut configs = Vec::new();
-    for (number, address) in (1u32..).zip(addresses) {
-        let files = ca.node(number)?;
-        let mut text = format!("[node]\nnumber = {number}\n");
-        writeln!(text, "data_dir = {:?}", dir.join(format!("node{number}")))?;
-        writeln!(text, "\n[cluster]\nname = {cluster:?}\n\n[net]\nlisten = \"{address}\"")?;
-        writeln!(text, "\n[tls]\nca = {:?}", files.ca)?;
-        writeln!(text, "cert = {:?}\nkey = {:?}", files.certificate, files.key)?;
-        writeln!(text, "\n[discovery]\nseeds = [{seeds}]")?;
-        let path = dir.join(format!("node{number}.toml"));
-        fs::write(&path, text).map_err(|error| format!("{}: {error}", path.display()))?;
-        configs.push(path);
-    }
-    Ok(configs)
+/// Writes the certificates and one configuration per address, and returns the latter's paths.
+pub fn write(dir: &Path, name: &str, addresses: &[SocketAddr]) -> Result<Vec<PathBuf>, BoxError> {
+    let ca = DevCa::create(dir.join("certs"), name)?;
+    let seeds = Vec::from_iter(addresses.iter().map(ToString::to_string));
+    let write = |(number, address): (u32, &SocketAddr)| {
+        let (tls, data) = (ca.node(number)?, dir.join(format!("node{number}")));
+        let sections = [
+            format!("[node]\nnumber = {number}\ndata_dir = {data:?}\n"),
+            format!("[cluster]\nname = {name:?}\n"),
+            format!("[net]\nlisten = \"{address}\"\n"),
+            format!(
+                "[tls]\nca = {:?}\ncert = {:?}\nkey = {:?}\n",
+                tls.ca, tls.certificate, tls.key
+            ),
+            format!("[discovery]\nseeds = {seeds:?}\n"),
+        ];
+        let path = data.with_extension("toml");
+        fs::write(&path, sections.join("\n")).map_err(|it| format!("{}: {it}", path.display()))?;
+        Ok(path)
+    };
+    (1..).zip(addresses).map(write).collect()
 }

@@ -22,8 +22,6 @@
 //! Steps are not isolated: other callers can see an order that is paid but not yet shipped, and may
 //! cancel it. Use a transaction for atomic changes whose intermediate states must not be visible.
 
-#![allow(missing_docs, reason = "field and variant names are self-explanatory")]
-
 use duractor::{Outcome, entities::DeliveryError, prelude::*};
 use serde::{Deserialize, Serialize};
 
@@ -105,30 +103,11 @@ pub struct Start {
 #[error("the order's checkout is already in progress or complete")]
 pub struct AlreadyStarted;
 
-#[derive(Debug, Clone, Command)]
-#[command(reply = Checkout, name = "look")]
-pub struct LookAtCheckout;
-
 /// Failure of a step.
 struct StepFailure {
     reason: String,
     /// Whether the step was executed anyway, but its reply cannot be decoded.
     done: bool,
-}
-
-/// Defines the commands that carry the outcome of each step back to the checkout.
-macro_rules! outcomes {
-    ($($name:ident = $stable:literal of $step:ident;)*) => {$(
-        #[derive(Command)]
-        #[command(reply = (), name = $stable)]
-        pub struct $name(Outcome<$step>);
-
-        impl From<Outcome<$step>> for $name {
-            fn from(outcome: Outcome<$step>) -> Self {
-                Self(outcome)
-            }
-        }
-    )*};
 }
 
 /// Returns a step's successful reply. Fails if the step was rejected or dead-lettered, or if its
@@ -145,30 +124,16 @@ where
     reply.map_err(|rejection| StepFailure { reason: rejection.to_string(), done: false })
 }
 
-outcomes! {
-    AfterReserve = "after-reserve" of Reserve;
-    AfterPay = "after-pay" of Pay;
-    AfterDispatch = "after-dispatch" of Dispatch;
-    AfterShip = "after-ship" of Ship;
-    AfterRelease = "after-release" of Release;
-}
-
 /// The checkout entity kind.
 pub struct Checkouts;
 
-impl EventSourced for Checkouts {
-    const KIND: &'static str = "checkout";
-    type State = Checkout;
-    type Event = CheckoutEvent;
-    type Commands =
-        (Start, LookAtCheckout, AfterReserve, AfterPay, AfterDispatch, AfterShip, AfterRelease);
-
+#[entity(kind = "checkout")]
+impl Checkouts {
     fn apply(checkout: &mut Checkout, event: &CheckoutEvent) {
         checkout.stage = match event {
             Started { account, amount_cents } => {
                 // Discard the state of any earlier, failed checkout.
-                let account = account.clone();
-                let amount_cents = *amount_cents;
+                let (account, amount_cents) = (account.clone(), *amount_cents);
                 *checkout = Checkout { account, amount_cents, ..Checkout::default() };
                 Stage::Reserving
             }
@@ -195,6 +160,84 @@ impl EventSourced for Checkouts {
 
     fn settings(&self) -> EntitySettings {
         EntitySettings::default().active_limit(IN_MEMORY)
+    }
+
+    #[handle]
+    fn start(
+        checkout: &Checkout,
+        Start { account, amount_cents }: Start,
+        cx: &Context,
+    ) -> Result<Effect<Self, Checkout>, AlreadyStarted> {
+        if !matches!(checkout.stage, Stage::None | Stage::Refused) {
+            return Err(AlreadyStarted);
+        }
+        let reserve = Reserve { order: cx.key().to_owned(), cents: amount_cents };
+        Ok(Self::persist(Started { account: account.clone(), amount_cents })
+            .deliver_then::<Accounts, Reserve, AfterReserve>(account, reserve)
+            .reply(Checkout::clone))
+    }
+
+    #[command(name = "after-reserve")]
+    pub fn after_reserve(it: &Checkout, step: Outcome<Reserve>, cx: &Context) -> Effect<Self, ()> {
+        let pay = Pay { amount_cents: it.amount_cents };
+        match success(&step) {
+            Ok(()) => Self::persist(Reserved)
+                .deliver_then::<Orders, Pay, AfterPay>(cx.key(), pay)
+                .no_reply(),
+            Err(failure) if failure.done => undo(it, failure, cx),
+            Err(failure) => reject(failure.reason, cx),
+        }
+    }
+
+    #[command(name = "after-pay")]
+    pub fn after_pay(it: &Checkout, step: Outcome<Pay>, cx: &Context) -> Effect<Self, ()> {
+        let lines = match success(&step) {
+            Ok(order) => order.lines,
+            Err(failure) => return undo(it, failure, cx),
+        };
+        let pieces: Pieces = lines.into_iter().map(|line| (line.sku, line.quantity)).collect();
+        let dispatch = Dispatch { order: cx.key().to_owned(), pieces: pieces.clone() };
+        Self::persist(Paid { pieces })
+            .deliver_then::<Depots, Dispatch, AfterDispatch>(DEPOT, dispatch)
+            .no_reply()
+    }
+
+    #[command(name = "after-dispatch")]
+    pub fn after_dispatch(
+        it: &Checkout,
+        step: Outcome<Dispatch>,
+        cx: &Context,
+    ) -> Effect<Self, ()> {
+        match success(&step) {
+            Ok(tracking) => Self::persist(Dispatched { tracking: tracking.clone() })
+                .deliver_then::<Orders, Ship, AfterShip>(cx.key(), Ship { tracking })
+                .no_reply(),
+            Err(failure) => undo(it, failure, cx),
+        }
+    }
+
+    #[command(name = "after-ship")]
+    pub fn after_ship(it: &Checkout, step: Outcome<Ship>, cx: &Context) -> Effect<Self, ()> {
+        let capture = Capture { order: cx.key().to_owned() };
+        match success(&step) {
+            Err(failure) if !failure.done => undo(it, failure, cx),
+            // The order has shipped, whether or not the reply can be decoded.
+            _ => end(Shipped, cx, "shipped".into()).deliver::<Accounts, _>(&it.account, capture),
+        }
+    }
+
+    #[command(name = "after-release")]
+    pub fn after_release(it: &Checkout, step: Outcome<Release>, cx: &Context) -> Effect<Self, ()> {
+        if let Err(StepFailure { reason, done: false }) = success(&step) {
+            // This needs an operator's attention: the money is still reserved.
+            tracing::error!(order = cx.key(), reason, "failed to release the order's money");
+        }
+        reject(it.why.clone().unwrap_or_default(), cx)
+    }
+
+    #[command(name = "look")]
+    pub fn look_at_checkout(checkout: &Checkout) -> Checkout {
+        checkout.clone()
     }
 }
 
@@ -233,98 +276,4 @@ fn undo(checkout: &Checkout, StepFailure { reason: why, done }: StepFailure, cx:
     }
     let release = Release { order };
     effect.deliver_then::<Accounts, Release, AfterRelease>(&checkout.account, release).no_reply()
-}
-
-impl Handle<Start> for Checkouts {
-    fn handle(
-        &self,
-        checkout: &Checkout,
-        Start { account, amount_cents }: Start,
-        cx: &Context,
-    ) -> Effect<Self, Result<Checkout, AlreadyStarted>> {
-        if !matches!(checkout.stage, Stage::None | Stage::Refused) {
-            return Effect::reply(Err(AlreadyStarted));
-        }
-        let reserve = Reserve { order: cx.key().to_owned(), cents: amount_cents };
-        Self::persist(Started { account: account.clone(), amount_cents })
-            .deliver_then::<Accounts, Reserve, AfterReserve>(account, reserve)
-            .reply(|checkout| Ok(checkout.clone()))
-    }
-}
-
-impl Handle<AfterReserve> for Checkouts {
-    fn handle(&self, checkout: &Checkout, after: AfterReserve, cx: &Context) -> Step {
-        let pay = Pay { amount_cents: checkout.amount_cents };
-        match success(&after.0) {
-            Ok(()) => Self::persist(Reserved)
-                .deliver_then::<Orders, Pay, AfterPay>(cx.key(), pay)
-                .no_reply(),
-            Err(failure) if failure.done => undo(checkout, failure, cx),
-            Err(failure) => reject(failure.reason, cx),
-        }
-    }
-}
-
-impl Handle<AfterPay> for Checkouts {
-    fn handle(&self, checkout: &Checkout, after: AfterPay, cx: &Context) -> Step {
-        let order = match success(&after.0) {
-            Ok(order) => order,
-            Err(failure) => return undo(checkout, failure, cx),
-        };
-        let pieces: Pieces =
-            order.lines.into_iter().map(|line| (line.sku, line.quantity)).collect();
-        let dispatch = Dispatch { order: cx.key().to_owned(), pieces: pieces.clone() };
-        Self::persist(Paid { pieces })
-            .deliver_then::<Depots, Dispatch, AfterDispatch>(DEPOT, dispatch)
-            .no_reply()
-    }
-}
-
-impl Handle<AfterDispatch> for Checkouts {
-    fn handle(&self, checkout: &Checkout, after: AfterDispatch, cx: &Context) -> Step {
-        match success(&after.0) {
-            Ok(tracking) => Self::persist(Dispatched { tracking: tracking.clone() })
-                .deliver_then::<Orders, Ship, AfterShip>(cx.key(), Ship { tracking })
-                .no_reply(),
-            Err(failure) => undo(checkout, failure, cx),
-        }
-    }
-}
-
-impl Handle<AfterShip> for Checkouts {
-    fn handle(&self, checkout: &Checkout, after: AfterShip, cx: &Context) -> Step {
-        let capture = Capture { order: cx.key().to_owned() };
-        match success(&after.0) {
-            Err(failure) if !failure.done => undo(checkout, failure, cx),
-            // The order has shipped, whether or not the reply can be decoded.
-            _ => end(Shipped, cx, "shipped".to_owned())
-                .deliver::<Accounts, Capture>(&checkout.account, capture),
-        }
-    }
-}
-
-impl Handle<AfterRelease> for Checkouts {
-    fn handle(&self, checkout: &Checkout, after: AfterRelease, cx: &Context) -> Step {
-        let reason = checkout.why.clone().unwrap_or_default();
-        if let Err(StepFailure { reason: release_error, done: false }) = success(&after.0) {
-            // This needs an operator's attention: the money is still reserved.
-            tracing::error!(
-                order = cx.key(),
-                release_error,
-                "failed to release the money reserved for the order"
-            );
-        }
-        reject(reason, cx)
-    }
-}
-
-impl Handle<LookAtCheckout> for Checkouts {
-    fn handle(
-        &self,
-        checkout: &Checkout,
-        _: LookAtCheckout,
-        _: &Context,
-    ) -> Effect<Self, Checkout> {
-        Effect::reply(checkout.clone())
-    }
 }

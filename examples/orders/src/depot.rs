@@ -1,7 +1,5 @@
 //! The depot: articles in stock and dispatched parcels.
 
-#![allow(missing_docs, reason = "field and variant names are self-explanatory")]
-
 use std::collections::BTreeMap;
 
 use duractor::prelude::*;
@@ -44,30 +42,6 @@ pub struct Stock {
     pub pieces: u64,
 }
 
-/// Dispatches all of an order's pieces or none. Replies with the parcel's tracking number.
-///
-/// This reply must never get a new version; define a new command instead. A checkout that cannot
-/// decode the reply has the pieces taken back, and the depot does not know whether they were
-/// dispatched.
-#[derive(Debug, Clone, Command)]
-#[command(reply = Result<String, OutOfStock>, name = "dispatch")]
-pub struct Dispatch {
-    pub order: String,
-    pub pieces: Pieces,
-}
-
-/// Returns the pieces of a stopped parcel to stock.
-#[derive(Debug, Clone, Command)]
-#[command(reply = (), name = "take-back")]
-pub struct TakeBack {
-    pub order: String,
-    pub pieces: Pieces,
-}
-
-#[derive(Debug, Clone, Command)]
-#[command(reply = Depot, name = "look")]
-pub struct LookInto;
-
 /// Error returned if the depot does not have enough of an article.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{sku:?} is out of stock")]
@@ -78,12 +52,8 @@ pub struct OutOfStock {
 /// The depot entity kind.
 pub struct Depots;
 
-impl EventSourced for Depots {
-    const KIND: &'static str = "depot";
-    type State = Depot;
-    type Event = DepotEvent;
-    type Commands = (Stock, Dispatch, TakeBack, LookInto);
-
+#[entity(kind = "depot")]
+impl Depots {
     fn apply(depot: &mut Depot, event: &DepotEvent) {
         match event {
             DepotEvent::Stocked { sku, pieces } => {
@@ -113,44 +83,40 @@ impl EventSourced for Depots {
     fn settings(&self) -> EntitySettings {
         EntitySettings::default().snapshot_every(10_000).senders(200_000)
     }
-}
 
-impl Handle<Stock> for Depots {
-    fn handle(&self, _: &Depot, Stock { sku, pieces }: Stock, _: &Context) -> Effect<Self, u64> {
+    #[handle]
+    fn stock(Stock { sku, pieces }: Stock) -> Effect<Self, u64> {
         Self::persist(DepotEvent::Stocked { sku: sku.clone(), pieces })
             .reply(move |depot| depot.stock.get(&sku).copied().unwrap_or_default())
     }
-}
 
-impl Handle<Dispatch> for Depots {
-    fn handle(
-        &self,
+    /// Dispatches all of an order's pieces or none. Replies with the parcel's tracking number.
+    ///
+    /// This reply must never get a new version; define a new command instead. A checkout that cannot
+    /// decode the reply has the pieces taken back, and the depot does not know whether they were
+    /// dispatched.
+    #[command(name = "dispatch")]
+    pub fn dispatch(
         depot: &Depot,
-        Dispatch { order, pieces }: Dispatch,
-        _: &Context,
-    ) -> Effect<Self, Result<String, OutOfStock>> {
+        order: String,
+        pieces: Pieces,
+    ) -> Result<Effect<Self, String>, OutOfStock> {
         let has = |sku: &String| depot.stock.get(sku).copied().unwrap_or_default();
         if let Some((sku, _)) = pieces.iter().find(|(sku, count)| has(sku) < u64::from(*count)) {
-            return Effect::reply(Err(OutOfStock { sku: sku.clone() }));
+            return Err(OutOfStock { sku: sku.clone() });
         }
-        Self::persist(DepotEvent::Dispatched { order, pieces })
-            .reply(|depot| Ok(format!("parcel-{}", depot.parcels)))
+        let dispatched = Self::persist(DepotEvent::Dispatched { order, pieces });
+        Ok(dispatched.reply(|depot| format!("parcel-{}", depot.parcels)))
     }
-}
 
-impl Handle<TakeBack> for Depots {
-    fn handle(
-        &self,
-        _: &Depot,
-        TakeBack { order, pieces }: TakeBack,
-        _: &Context,
-    ) -> Effect<Self, ()> {
+    /// Returns the pieces of a stopped parcel to stock.
+    #[command(name = "take-back")]
+    pub fn take_back(order: String, pieces: Pieces) -> Effect<Self, ()> {
         Self::persist(DepotEvent::TakenBack { order, pieces }).no_reply()
     }
-}
 
-impl Handle<LookInto> for Depots {
-    fn handle(&self, depot: &Depot, _: LookInto, _: &Context) -> Effect<Self, Depot> {
-        Effect::reply(depot.clone())
+    #[command(name = "look")]
+    pub fn look_into(depot: &Depot) -> Depot {
+        depot.clone()
     }
 }

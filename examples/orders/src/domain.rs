@@ -3,8 +3,6 @@
 //! Everything here is pure: nothing waits, reads a clock or depends on HTTP. This lets the
 //! framework replay the events in every recovery, and lets tests call any of it directly.
 
-#![allow(missing_docs, reason = "field and variant names are self-explanatory")]
-
 use std::fmt;
 
 use duractor::{
@@ -56,9 +54,7 @@ pub enum OrderEvent {
     CardDeclined,
 }
 
-use OrderEvent::{
-    Cancelled, CardDeclined, ChargeStarted, LineAdded, LineRemoved, Paid, Placed, Shipped,
-};
+use OrderEvent::*;
 
 // State: the result of applying the events. It is stored only in snapshots, which can be rebuilt.
 
@@ -84,13 +80,7 @@ pub enum Status {
 
 impl fmt::Display for Status {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Status::Open => "open",
-            Status::Paid => "paid",
-            Status::Shipped => "shipped",
-            Status::Cancelled => "cancelled",
-            Status::Paying => "paying",
-        })
+        f.write_str(&format!("{self:?}").to_lowercase())
     }
 }
 
@@ -109,13 +99,9 @@ impl Order {
     pub fn total_cents(&self) -> u64 {
         self.lines.iter().map(|line| u64::from(line.quantity) * line.unit_cents).sum()
     }
-
-    fn line(&self, sku: &str) -> Option<&Line> {
-        self.lines.iter().find(|line| line.sku == sku)
-    }
 }
 
-// Commands: requests to an order. `Deserialize` lets each also serve as a JSON request body.
+// Commands that are also JSON request bodies. The entity's methods below define the others.
 
 /// Reply to a command: the resulting order, or the reason for the rejection.
 ///
@@ -139,13 +125,6 @@ pub struct Place {
 #[serde(transparent)]
 pub struct AddLine {
     pub line: Line,
-}
-
-/// Removes an article from the order.
-#[derive(Debug, Clone, Command)]
-#[command(reply = OrderReply)]
-pub struct RemoveLine {
-    pub sku: String,
 }
 
 /// Records that the whole order was paid by other means than a card. The amount guards against the
@@ -182,11 +161,6 @@ pub struct Cancel {
     pub reason: String,
 }
 
-/// Returns the current order.
-#[derive(Debug, Clone, Command)]
-#[command(reply = OrderReply)]
-pub struct Read;
-
 /// Reason why an order rejects a command. The command has had no effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Refused {
@@ -211,141 +185,19 @@ pub enum Refused {
     Invalid { field: String, problem: String },
 }
 
-// Rules: the events that a command produces, or the reason for rejecting it.
-
-type Decision = Result<Vec<OrderEvent>, Refused>;
-
-impl Place {
-    fn decide(self, order: &Option<Order>) -> Decision {
-        if order.is_some() {
-            return Err(Refused::AlreadyPlaced);
-        }
-        check_text("customer", &self.customer)?;
-        // Apply the lines to a draft order, because they must also be consistent with each other.
-        let mut draft = Some(Order::new(self.customer.clone()));
-        let mut events = vec![Placed { customer: self.customer }];
-        for line in self.lines {
-            for added in find(&draft)?.add(line)? {
-                Orders::apply(&mut draft, &added);
-                events.push(added);
-            }
-        }
-        Ok(events)
-    }
-}
-
-impl Order {
-    fn new(customer: String) -> Self {
-        Self { customer, status: Status::Open, lines: Vec::new() }
-    }
-
-    fn add(&self, Line { sku, quantity, unit_cents }: Line) -> Decision {
-        self.check_status(&[Status::Open])?;
-        check_text("sku", &sku)?;
-        let before = self.line(&sku);
-        let remaining = MAX_QUANTITY - before.map_or(0, |line| line.quantity);
-        check_range("quantity", quantity.into(), 1..=remaining.into())?;
-        check_range("unit_cents", unit_cents, 0..=MAX_UNIT_CENTS)?;
-        match before {
-            Some(line) if line.unit_cents != unit_cents => {
-                Err(Refused::OtherPrice { sku, unit_cents: line.unit_cents })
-            }
-            None if self.lines.len() >= MAX_LINES => {
-                Err(invalid("lines", format!("at most {MAX_LINES} are allowed")))
-            }
-            _ => Ok(vec![LineAdded { sku, quantity, unit_cents }]),
-        }
-    }
-
-    fn remove(&self, sku: String) -> Decision {
-        self.check_status(&[Status::Open])?;
-        match self.line(&sku) {
-            Some(_) => Ok(vec![LineRemoved { sku }]),
-            None => Err(Refused::NoSuchLine { sku }),
-        }
-    }
-
-    fn check_payment(&self, amount_cents: u64) -> Result<(), Refused> {
-        self.check_status(&[Status::Open])?;
-        if self.lines.is_empty() {
-            return Err(Refused::Empty);
-        }
-        match self.total_cents() {
-            total if total == amount_cents => Ok(()),
-            total_cents => Err(Refused::WrongAmount { total_cents }),
-        }
-    }
-
-    fn ship(&self, tracking: String) -> Decision {
-        self.check_status(&[Status::Paid])?;
-        check_text("tracking", &tracking)?;
-        Ok(vec![Shipped { tracking }])
-    }
-
-    fn cancel(&self, reason: String) -> Decision {
-        self.check_status(&[Status::Open, Status::Paid])?;
-        check_text("reason", &reason)?;
-        Ok(vec![Cancelled { reason }])
-    }
-
-    fn check_status(&self, allowed: &[Status]) -> Result<(), Refused> {
-        if allowed.contains(&self.status) { Ok(()) } else { Err(Refused::WrongStatus(self.status)) }
-    }
-}
-
-fn find(order: &Option<Order>) -> Result<&Order, Refused> {
-    order.as_ref().ok_or(Refused::NoSuchOrder)
-}
-
-pub(crate) fn check_text(field: &str, text: &str) -> Result<(), Refused> {
-    if text.trim().is_empty() {
-        return Err(invalid(field, "must not be empty"));
-    }
-    if text.len() > MAX_TEXT_BYTES {
-        return Err(invalid(field, format!("at most {MAX_TEXT_BYTES} bytes are allowed")));
-    }
-    if text.chars().any(char::is_control) {
-        return Err(invalid(field, "must not contain control characters"));
-    }
-    Ok(())
-}
-
-fn check_range(
-    field: &str,
-    value: u64,
-    allowed: std::ops::RangeInclusive<u64>,
-) -> Result<(), Refused> {
-    if allowed.contains(&value) {
-        return Ok(());
-    }
-    let (least, most) = allowed.into_inner();
-    if most < least {
-        return Err(invalid(field, "this line already has the maximum quantity"));
-    }
-    Err(invalid(field, format!("must be between {least} and {most}")))
-}
-
-fn invalid(field: &str, problem: impl Into<String>) -> Refused {
-    Refused::Invalid { field: field.to_owned(), problem: problem.into() }
-}
-
-// The entity: ties events, state and commands together.
+// The entity: how events change the state, and which events each command produces.
 
 /// The order entity kind. Use `node.entity::<Orders>(id)` to get one order.
 pub struct Orders;
 
-impl EventSourced for Orders {
-    const KIND: &'static str = "order";
-    /// `None` until the order is placed: every entity starts from the default state.
-    type State = Option<Order>;
-    type Event = OrderEvent;
-    type Commands =
-        (Place, AddLine, RemoveLine, Pay, PayByCard, Finished<Charge>, Ship, Cancel, Read);
-
-    /// Applies an event without validating it, because the event has already happened.
+#[entity(kind = "order")]
+impl Orders {
+    /// Applies an event without validating it, because the event has already happened. The state
+    /// is `None` until the order is placed.
     fn apply(state: &mut Option<Order>, event: &OrderEvent) {
         if let Placed { customer } = event {
-            *state = Some(Order::new(customer.clone()));
+            *state =
+                Some(Order { customer: customer.clone(), status: Status::Open, lines: vec![] });
             return;
         }
         let Some(order) = state else { return };
@@ -355,8 +207,7 @@ impl EventSourced for Orders {
                 match order.lines.iter_mut().find(|line| line.sku == *sku) {
                     Some(line) => line.quantity += quantity,
                     None => {
-                        let quantity = *quantity;
-                        let unit_cents = *unit_cents;
+                        let (quantity, unit_cents) = (*quantity, *unit_cents);
                         order.lines.push(Line { sku: sku.clone(), quantity, unit_cents });
                     }
                 }
@@ -377,83 +228,140 @@ impl EventSourced for Orders {
         // Orders hold personal data, so erasing one must also make it unreadable in backups.
         settings.dedup_count(100).entity_keys(true)
     }
-}
 
-type OrderEffect = Effect<Orders, OrderReply>;
-
-/// Converts a decision to an effect. Its events are written atomically, and the reply is the
-/// resulting order. The caller receives the reply once the events are on disk.
-fn effect(decision: Decision) -> OrderEffect {
-    match decision {
-        Ok(events) => Orders::persist_all(events).reply(|order| find(order).cloned()),
-        Err(rejection) => Effect::reply(Err(rejection)),
+    #[handle]
+    fn place(order: &Option<Order>, command: Place) -> Result<Effect<Self, Order>, Refused> {
+        if order.is_some() {
+            return Err(Refused::AlreadyPlaced);
+        }
+        check_text("customer", &command.customer)?;
+        // Apply the lines to a draft order, because they must also be consistent with each other.
+        let (mut draft, mut events) = (None, vec![Placed { customer: command.customer }]);
+        for line in command.lines {
+            Self::apply(&mut draft, &events[events.len() - 1]);
+            events.push(check_line(&draft, line)?);
+        }
+        Ok(persist(events))
     }
-}
 
-// One handler per command: each takes the state and the command, and returns an effect.
-
-impl Handle<Place> for Orders {
-    fn handle(&self, order: &Option<Order>, command: Place, _: &Context) -> OrderEffect {
-        effect(command.decide(order))
+    #[handle]
+    fn add_line(order: &Option<Order>, command: AddLine) -> Result<Effect<Self, Order>, Refused> {
+        Ok(persist([check_line(order, command.line)?]))
     }
-}
 
-impl Handle<AddLine> for Orders {
-    fn handle(&self, order: &Option<Order>, command: AddLine, _: &Context) -> OrderEffect {
-        effect(find(order).and_then(|order| order.add(command.line)))
-    }
-}
-
-impl Handle<RemoveLine> for Orders {
-    fn handle(&self, order: &Option<Order>, command: RemoveLine, _: &Context) -> OrderEffect {
-        effect(find(order).and_then(|order| order.remove(command.sku)))
-    }
-}
-
-impl Handle<Pay> for Orders {
-    fn handle(&self, order: &Option<Order>, Pay { amount_cents }: Pay, _: &Context) -> OrderEffect {
-        let checked = find(order).and_then(|order| order.check_payment(amount_cents));
-        effect(checked.map(|()| vec![Paid { amount_cents }]))
-    }
-}
-
-impl Handle<PayByCard> for Orders {
-    fn handle(&self, order: &Option<Order>, command: PayByCard, _: &Context) -> OrderEffect {
-        let PayByCard { card, amount_cents } = command;
-        let checked = find(order).and_then(|order| order.check_payment(amount_cents));
-        match checked.and_then(|()| check_text("card", &card)) {
-            Ok(()) => effect(Ok(vec![ChargeStarted])).call(Charge { card, amount_cents }),
-            Err(rejection) => effect(Err(rejection)),
+    /// Removes an article from the order.
+    #[command]
+    pub fn remove_line(order: &Option<Order>, sku: String) -> Result<Effect<Self, Order>, Refused> {
+        match check_status(order, &[Status::Open])?.lines.iter().any(|line| line.sku == sku) {
+            true => Ok(persist([LineRemoved { sku }])),
+            false => Err(Refused::NoSuchLine { sku }),
         }
     }
-}
 
-impl Handle<Finished<Charge>> for Orders {
-    fn handle(&self, _: &Option<Order>, charge: Finished<Charge>, _: &Context) -> Effect<Self, ()> {
-        Self::persist(match charge.result {
+    #[handle]
+    fn pay(order: &Option<Order>, command: Pay) -> Result<Effect<Self, Order>, Refused> {
+        check_payment(order, command.amount_cents)?;
+        Ok(persist([Paid { amount_cents: command.amount_cents }]))
+    }
+
+    #[handle]
+    fn charge(order: &Option<Order>, command: PayByCard) -> Result<Effect<Self, Order>, Refused> {
+        let PayByCard { card, amount_cents } = command;
+        check_payment(order, amount_cents)?;
+        check_text("card", &card)?;
+        Ok(persist([ChargeStarted]).call(Charge { card, amount_cents }))
+    }
+
+    #[handle]
+    fn charged(charge: Finished<Charge>) -> Effect<Self, ()> {
+        let event = match charge.result {
             Ok(()) => Paid { amount_cents: charge.input.amount_cents },
             Err(ActivityFailure::Rejected(_)) => CardDeclined,
             // The card may have been charged, so the order must not be paid again.
             Err(_) => Cancelled { reason: "the outcome of the card payment is unknown".to_owned() },
-        })
-        .no_reply()
+        };
+        Self::persist(event).no_reply()
+    }
+
+    #[handle]
+    fn ship(order: &Option<Order>, command: Ship) -> Result<Effect<Self, Order>, Refused> {
+        check_status(order, &[Status::Paid])?;
+        check_text("tracking", &command.tracking)?;
+        Ok(persist([Shipped { tracking: command.tracking }]))
+    }
+
+    #[handle]
+    fn cancel(order: &Option<Order>, command: Cancel) -> Result<Effect<Self, Order>, Refused> {
+        check_status(order, &[Status::Open, Status::Paid])?;
+        check_text("reason", &command.reason)?;
+        Ok(persist([Cancelled { reason: command.reason }]))
+    }
+
+    /// Returns the current order.
+    #[command]
+    pub fn read(order: &Option<Order>) -> Result<Order, Refused> {
+        order.clone().ok_or(Refused::NoSuchOrder)
     }
 }
 
-impl Handle<Ship> for Orders {
-    fn handle(&self, order: &Option<Order>, command: Ship, _: &Context) -> OrderEffect {
-        effect(find(order).and_then(|order| order.ship(command.tracking)))
+/// Writes events atomically. The caller receives the resulting order once they are on disk.
+fn persist(events: impl Into<Vec<OrderEvent>>) -> Effect<Orders, Order> {
+    Orders::persist_all(events.into()).reply(|order| order.clone().expect("the order is placed"))
+}
+
+/// Returns the order if it exists and has one of these statuses.
+fn check_status<'a>(order: &'a Option<Order>, allowed: &[Status]) -> Result<&'a Order, Refused> {
+    let order = order.as_ref().ok_or(Refused::NoSuchOrder)?;
+    allowed.contains(&order.status).then_some(order).ok_or(Refused::WrongStatus(order.status))
+}
+
+/// Returns the event that adds a line to the order.
+fn check_line(order: &Option<Order>, line: Line) -> Result<OrderEvent, Refused> {
+    let lines = &check_status(order, &[Status::Open])?.lines;
+    let Line { sku, quantity, unit_cents } = line;
+    check_text("sku", &sku)?;
+    let before = lines.iter().find(|line| line.sku == sku);
+    let remaining = MAX_QUANTITY - before.map_or(0, |line| line.quantity);
+    match before {
+        _ if remaining == 0 => Err(invalid("quantity", "this line already has the maximum")),
+        _ if !(1..=remaining).contains(&quantity) => {
+            Err(invalid("quantity", format!("must be between 1 and {remaining}")))
+        }
+        _ if unit_cents > MAX_UNIT_CENTS => {
+            Err(invalid("unit_cents", format!("must be between 0 and {MAX_UNIT_CENTS}")))
+        }
+        Some(line) if line.unit_cents != unit_cents => {
+            Err(Refused::OtherPrice { sku, unit_cents: line.unit_cents })
+        }
+        None if lines.len() >= MAX_LINES => {
+            Err(invalid("lines", format!("at most {MAX_LINES} are allowed")))
+        }
+        _ => Ok(LineAdded { sku, quantity, unit_cents }),
     }
 }
 
-impl Handle<Cancel> for Orders {
-    fn handle(&self, order: &Option<Order>, command: Cancel, _: &Context) -> OrderEffect {
-        effect(find(order).and_then(|order| order.cancel(command.reason)))
+fn check_payment(order: &Option<Order>, amount_cents: u64) -> Result<(), Refused> {
+    let order = check_status(order, &[Status::Open])?;
+    match order.total_cents() {
+        _ if order.lines.is_empty() => Err(Refused::Empty),
+        total if total == amount_cents => Ok(()),
+        total_cents => Err(Refused::WrongAmount { total_cents }),
     }
 }
 
-impl Handle<Read> for Orders {
-    fn handle(&self, order: &Option<Order>, _: Read, _: &Context) -> OrderEffect {
-        Effect::reply(find(order).cloned())
+pub(crate) fn check_text(field: &str, text: &str) -> Result<(), Refused> {
+    if text.trim().is_empty() {
+        return Err(invalid(field, "must not be empty"));
     }
+    if text.len() > MAX_TEXT_BYTES {
+        return Err(invalid(field, format!("at most {MAX_TEXT_BYTES} bytes are allowed")));
+    }
+    if text.chars().any(char::is_control) {
+        return Err(invalid(field, "must not contain control characters"));
+    }
+    Ok(())
+}
+
+fn invalid(field: &str, problem: impl Into<String>) -> Refused {
+    Refused::Invalid { field: field.to_owned(), problem: problem.into() }
 }

@@ -14,9 +14,6 @@ use serde_json::json;
 
 use crate::domain::Refused;
 
-/// Value of the `Retry-After` header on errors for which a retry may succeed.
-const RETRY_AFTER_SECONDS: &str = "1";
-
 /// An HTTP error response.
 #[derive(Debug)]
 pub struct ApiError {
@@ -31,19 +28,13 @@ impl ApiError {
         Self { status, code, message: message.into() }
     }
 
-    /// Creates the error for an invalid idempotency key.
-    pub fn bad_key(problem: &str) -> Self {
-        let message = format!("Idempotency-Key: {problem}");
-        Self::new(StatusCode::BAD_REQUEST, "bad-idempotency-key", message)
+    /// Creates an error with status 400.
+    pub(crate) fn bad_request(code: &'static str, message: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, code, message)
     }
 
-    /// Creates the error for a request that got no reply. Its code says whether the request may
-    /// have taken effect.
-    pub(crate) fn no_reply(effect: CommitStatus, message: String) -> Self {
-        let code = match effect {
-            CommitStatus::None => "unavailable",
-            CommitStatus::Unknown => "outcome-unknown",
-        };
+    /// Creates an error with status 503, after which a retry may succeed.
+    pub(crate) fn unavailable(code: &'static str, message: impl Into<String>) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, code, message)
     }
 
@@ -60,8 +51,7 @@ impl IntoResponse for ApiError {
         let error = json!({ "error": { "code": self.code, "message": self.message } });
         let mut response = (self.status, Json(error)).into_response();
         if [StatusCode::SERVICE_UNAVAILABLE, StatusCode::TOO_MANY_REQUESTS].contains(&self.status) {
-            let seconds = header::HeaderValue::from_static(RETRY_AFTER_SECONDS);
-            response.headers_mut().insert(header::RETRY_AFTER, seconds);
+            response.headers_mut().insert(header::RETRY_AFTER, 1.into());
         }
         response
     }
@@ -88,7 +78,6 @@ impl From<Refused> for ApiError {
 /// retry may succeed.
 impl From<AskError> for ApiError {
     fn from(error: AskError) -> Self {
-        let unavailable = StatusCode::SERVICE_UNAVAILABLE;
         let is_unknown = error.commit_status() == CommitStatus::Unknown;
         match &error {
             // Retrying is useless, and once the key is forgotten it would execute the command
@@ -103,22 +92,20 @@ impl From<AskError> for ApiError {
                     "{error}; the request may have taken effect: retry it with the same \
                      Idempotency-Key or, if it had none, check its result first"
                 );
-                Self::new(unavailable, "outcome-unknown", message)
+                Self::unavailable("outcome-unknown", message)
             }
             AskError::Busy { .. } | AskError::NodeBusy { .. } | AskError::Expired { .. } => {
-                Self::new(unavailable, "busy", error.to_string())
+                Self::unavailable("busy", error.to_string())
             }
             AskError::RateLimited { .. } => {
                 Self::new(StatusCode::TOO_MANY_REQUESTS, "rate-limited", error.to_string())
             }
-            AskError::Standby { .. } => Self::new(unavailable, "standby", error.to_string()),
-            AskError::NotOwner { .. } => Self::new(unavailable, "not-owner", error.to_string()),
-            _ if error.is_transient() => Self::new(unavailable, "unavailable", error.to_string()),
+            AskError::Standby { .. } => Self::unavailable("standby", error.to_string()),
+            AskError::NotOwner { .. } => Self::unavailable("not-owner", error.to_string()),
+            _ if error.is_transient() => Self::unavailable("unavailable", error.to_string()),
             AskError::Erased { .. } => Self::new(StatusCode::GONE, "erased", error.to_string()),
             // The ID is not a valid entity key.
-            AskError::InvalidId(_) => {
-                Self::new(StatusCode::BAD_REQUEST, "bad-id", error.to_string())
-            }
+            AskError::InvalidId(_) => Self::bad_request("bad-id", error.to_string()),
             AskError::RequestIdReused(_) => {
                 let text = "the Idempotency-Key was already used for a different kind of request";
                 Self::new(StatusCode::UNPROCESSABLE_ENTITY, "idempotency-key-reused", text)

@@ -17,37 +17,25 @@ use duractor::{
     query::{Change, EventCursor, EventQuery, Events, QueryError},
 };
 use duractor_gateway::StreamSlots;
-use futures_util::{
-    FutureExt, StreamExt,
-    future::{BoxFuture, Shared},
-    stream,
-};
+use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use crate::{
     domain::{OrderEvent, Orders},
     error::ApiError,
-    http::{COMMAND_TIMEOUT, tenant_of},
+    headers::tenant_of,
+    http::{COMMAND_TIMEOUT, Stop},
 };
 
 /// The most feeds of one tenant on one node. It leaves most connections to the other routes.
-pub const MAX_FEEDS: usize = 256;
+const MAX_FEEDS: usize = 256;
 /// How long a feed may be silent before it sends a comment, so that proxies keep it open.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
-#[derive(Clone)]
-struct Feeds {
-    node: Node,
-    permits: StreamSlots,
-    stop: Shared<BoxFuture<'static, ()>>,
-}
-
 /// Returns the route. All feeds end when `stop` completes, so that they do not delay a shutdown.
-pub fn routes(node: Node, stop: impl Future<Output = ()> + Send + 'static) -> Router {
-    let permits = StreamSlots::new(MAX_FEEDS);
-    let stop = stop.boxed().shared();
-    Router::new().route("/events", get(feed)).with_state(Feeds { node, permits, stop })
+pub(crate) fn routes(node: Node, stop: Stop) -> Router {
+    Router::new().route("/events", get(feed)).with_state((node, StreamSlots::new(MAX_FEEDS), stop))
 }
 
 /// The query parameters. An empty one counts as absent.
@@ -74,7 +62,7 @@ struct Entry<'a> {
 /// `GET /events?order=ID&after=now`. The id of each event is the query's cursor, so a client can
 /// resume on any node with `Last-Event-ID`.
 async fn feed(
-    State(Feeds { node, permits, stop }): State<Feeds>,
+    State((node, permits, stop)): State<(Node, StreamSlots, Stop)>,
     headers: HeaderMap,
     parameters: Result<Query<Parameters>, QueryRejection>,
 ) -> Result<Response, ApiError> {
@@ -89,7 +77,7 @@ async fn feed(
     if !order.is_empty() {
         query = query.key(node.entity::<Orders>(&order)?.id().local_key());
     }
-    let unavailable = |code, text: &str| ApiError::new(StatusCode::SERVICE_UNAVAILABLE, code, text);
+    let unavailable = ApiError::unavailable;
     let permit = permits.take(&tenant);
     let permit = permit.ok_or_else(|| unavailable("busy", "the tenant has too many feeds"))?;
     let started = timeout(COMMAND_TIMEOUT, node.events_of(query).live().after(after).started());

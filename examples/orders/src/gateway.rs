@@ -9,15 +9,12 @@ use duractor_gateway::{Access, Denied, ExposeError, Gateway, Limits, Operation};
 
 use crate::{
     domain::{AddLine, Cancel, Orders, Pay, Place, Read, RemoveLine, Ship},
-    http::{COMMAND_TIMEOUT, MAX_BODY_BYTES},
-    metadata::trace_context,
+    headers::trace_context,
+    http::{COMMAND_TIMEOUT, MAX_BODY_BYTES, Stop},
 };
 
 /// Returns the routes. All streams end when `stop` completes.
-pub(crate) fn routes(
-    node: Node,
-    stop: impl Future<Output = ()> + Send + 'static,
-) -> Result<Router, ExposeError> {
+pub(crate) fn routes(node: Node, stop: Stop) -> Result<Router, ExposeError> {
     let gateway = Gateway::new(node, authorize)
         .title("Orders", env!("CARGO_PKG_VERSION"))
         .command::<Orders, Place>()

@@ -8,27 +8,25 @@ use axum::{
         DefaultBodyLimit, FromRequest, FromRequestParts, Path, Query, Request, State,
         rejection::QueryRejection,
     },
-    http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header, request::Parts},
+    http::{HeaderName, HeaderValue, StatusCode, header, request::Parts},
     middleware::map_request,
     response::{IntoResponse, Response},
     routing::{delete, get, post},
 };
-use duractor::{
-    AskError, Command, EntityRef, Env, Handle, Metadata, Node, RequestId, Seq, entities::Ask,
-    tenant::Tenant,
-};
+use duractor::{AskError, Command, EntityRef, Handle, Metadata, Node, Seq};
+use duractor_admin::http::within;
+use futures_util::future::{BoxFuture, Shared};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use serde_json::json;
+use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{
-    connections::within,
     domain::{
         AddLine, Cancel, Line, Order, OrderEvent, OrderReply, Orders, Pay, PayByCard, Place, Read,
         RemoveLine, Ship, Status,
     },
     error::ApiError,
-    metadata,
+    headers::Key,
 };
 
 /// Maximum size of a request body, in bytes. The largest order fits.
@@ -37,11 +35,9 @@ pub const MAX_BODY_BYTES: usize = 64 * 1024;
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of events in one page of an order's history.
 pub const MAX_HISTORY: u64 = 1000;
-
 /// Command timeout. A command keeps looking for its order's node this long, for example when that
 /// node was just killed and no successor is elected yet.
 pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
-
 /// Timeout of the health check.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -51,9 +47,12 @@ pub const SERVED_BY: HeaderName = HeaderName::from_static("served-by");
 /// Response header of a write, which a later request for the list of orders can send to see it.
 pub const CONSISTENCY_TOKEN: HeaderName = HeaderName::from_static("consistency-token");
 
+/// A future that completes when the service stops.
+pub type Stop = Shared<BoxFuture<'static, ()>>;
+
 /// Returns all routes. They are served by orders on this node or, in a cluster, on any node. `more`
 /// adds the routes that are not about orders.
-pub fn router(node: Node, more: Router) -> Router {
+pub(crate) fn router(node: Node, more: Router) -> Router {
     let orders: Router = Router::new()
         .route("/alive", get(alive))
         .route("/health", get(health))
@@ -125,20 +124,6 @@ struct Target {
 }
 
 impl Target {
-    /// Prepares a command to the order.
-    ///
-    /// The framework executes it once per key. A retry, whether by the client or by the framework
-    /// after a node failure, gets the original reply.
-    fn ask<C>(&self, command: C) -> Result<Ask<Orders, C>, ApiError>
-    where
-        C: Command<Reply = OrderReply>,
-        Orders: Handle<C>,
-    {
-        let id = self.key.request()?;
-        let ask = self.order.ask(command).request_id(id).metadata(self.key.metadata.clone());
-        Ok(ask.timeout(COMMAND_TIMEOUT))
-    }
-
     async fn read(&self) -> Result<Order, ApiError> {
         // With a request id, the order would have to store that it was missing.
         let ask = self.order.ask(Read).metadata(self.key.metadata.clone());
@@ -147,12 +132,17 @@ impl Target {
     }
 
     /// Changes the order, and responds with it and with a token for reading the change.
+    ///
+    /// The framework executes the command once per key. A retry, whether by the client or by the
+    /// framework after a node failure, gets the original reply.
     async fn write<C>(&self, code: StatusCode, command: C) -> Result<Response, ApiError>
     where
         C: Command<Reply = OrderReply>,
         Orders: Handle<C>,
     {
-        let (order, token) = self.ask(command)?.with_token().await?;
+        let Key { id, metadata, .. } = &self.key;
+        let ask = self.order.ask(command).request_id(id.clone()).metadata(metadata.clone());
+        let (order, token) = ask.timeout(COMMAND_TIMEOUT).with_token().await?;
         Ok(([(CONSISTENCY_TOKEN, token.to_string())], self.respond(code, &order?)).into_response())
     }
 
@@ -164,11 +154,6 @@ impl Target {
         }
         response
     }
-}
-
-fn random_id() -> String {
-    let entropy = Env::production().entropy;
-    format!("{:016x}{:016x}", entropy.next_u64(), entropy.next_u64())
 }
 
 impl FromRequestParts<Node> for Target {
@@ -186,55 +171,6 @@ impl FromRequestParts<Node> for Target {
     }
 }
 
-/// The headers that identify a request.
-pub(crate) struct Key {
-    /// The optional `Idempotency-Key` header, used as the command's request ID.
-    id: Option<RequestId>,
-    /// The trace context and the correlation id.
-    pub(crate) metadata: Metadata,
-    /// The optional `X-Tenant` header. A real service takes the tenant from the credentials.
-    pub(crate) tenant: Tenant,
-}
-
-impl Key {
-    /// Returns the request ID, or a random one if the request has no key.
-    pub(crate) fn request(&self) -> Result<RequestId, ApiError> {
-        let id = self.id.clone().map_or_else(|| RequestId::new(&random_id()), Ok);
-        id.map_err(|error| ApiError::bad_key(&error.to_string()))
-    }
-}
-
-impl<S: Sync> FromRequestParts<S> for Key {
-    type Rejection = ApiError;
-
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
-        let metadata = metadata::of(&parts.headers)?;
-        let tenant = tenant_of(&parts.headers)?;
-        let Some(value) = parts.headers.get("idempotency-key") else {
-            return Ok(Key { id: None, metadata, tenant });
-        };
-        let text =
-            value.to_str().map_err(|_| ApiError::bad_key("only visible ASCII is allowed"))?;
-        let id = RequestId::new(text).map_err(|error| ApiError::bad_key(&error.to_string()))?;
-        Ok(Key { id: Some(id), metadata, tenant })
-    }
-}
-
-/// Returns the tenant that a request names, or else the default tenant.
-pub(crate) fn tenant_of(headers: &HeaderMap) -> Result<Tenant, ApiError> {
-    let invalid = |why: String| {
-        ApiError::new(StatusCode::BAD_REQUEST, "bad-tenant", format!("X-Tenant: {why}"))
-    };
-    match headers.get_all("x-tenant").iter().collect::<Vec<_>>()[..] {
-        [] => Ok(Tenant::DEFAULT),
-        [name] => {
-            let tenant = String::from_utf8_lossy(name.as_bytes()).parse::<Tenant>();
-            tenant.map_err(|error| invalid(error.to_string()))
-        }
-        _ => Err(invalid("send the header only once".to_owned())),
-    }
-}
-
 /// A JSON body extractor that returns this service's errors instead of axum's.
 pub(crate) struct Body<T>(pub(crate) T);
 
@@ -242,8 +178,7 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Body<T> {
     type Rejection = ApiError;
 
     async fn from_request(request: Request, state: &S) -> Result<Self, ApiError> {
-        let Json(value) = Json::from_request(request, state).await?;
-        Ok(Body(value))
+        Ok(Body(Json::from_request(request, state).await?.0))
     }
 }
 
@@ -256,14 +191,14 @@ async fn place(
     // Each entity remembers the requests that it has handled, so a retry must reach the same entity
     // as the original request. The ID is therefore derived from the key. If clients do not trust
     // each other, include the client's name too.
-    let id = key.id.as_ref().map_or_else(random_id, |key| id_for_key(key.as_str()));
+    let id = id_for_key(key.id.as_str());
     let target = Target { order: node.tenant(key.tenant.clone()).entity(&id)?, key };
     let location = [(header::LOCATION, format!("/orders/{id}"))];
     Ok((location, target.write(StatusCode::CREATED, place).await?).into_response())
 }
 
 /// Returns the ID of the order that a request with this idempotency key places.
-pub(crate) fn id_for_key(key: &str) -> String {
+pub fn id_for_key(key: &str) -> String {
     format!("{:032x}", xxh3_128(key.as_bytes()))
 }
 
@@ -295,24 +230,12 @@ async fn read(target: Target) -> Result<Response, ApiError> {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Page {
-    #[serde(default = "Page::first")]
-    from: u64,
-    #[serde(default = "Page::most")]
-    limit: u64,
+    from: Option<u64>,
+    limit: Option<u64>,
     /// Whether to read from this node's replica, regardless of which node runs the order. The
     /// events then have no metadata.
     #[serde(default)]
     local: bool,
-}
-
-impl Page {
-    fn first() -> u64 {
-        1
-    }
-
-    fn most() -> u64 {
-        MAX_HISTORY
-    }
 }
 
 /// A page of the history.
@@ -343,7 +266,7 @@ async fn history(
     page: Result<Query<Page>, QueryRejection>,
 ) -> Result<Response, ApiError> {
     let Query(Page { from, limit, local }) = page?;
-    let limit = limit.clamp(1, MAX_HISTORY);
+    let (from, limit) = (from.unwrap_or(1), limit.unwrap_or(MAX_HISTORY).clamp(1, MAX_HISTORY));
     let order = &target.order;
     let events = match local {
         true => {
@@ -362,27 +285,26 @@ async fn history(
             event: recorded.event,
         })
         .collect();
-    let id = target.order.id().clone();
     if events.is_empty() && !local {
         // Distinguish a missing order from an empty page.
         target.read().await?;
     }
-    Ok(Json(History { id: id.local_key(), events }).into_response())
+    Ok(Json(History { id: order.id().local_key(), events }).into_response())
 }
 
 /// `GET /alive`: the liveness probe, which reports whether this process should be restarted. It
 /// does not depend on other nodes.
-async fn alive(State(node): State<Node>) -> Result<Response, ApiError> {
+async fn alive(State(node): State<Node>) -> Result<Json<Value>, ApiError> {
     match node.entity::<Orders>("health")?.ask(Read).stale().await {
         Err(error @ (AskError::NodeFailed { .. } | AskError::ShuttingDown)) => Err(error.into()),
-        _ => Ok(Json(json!({ "status": "ok" })).into_response()),
+        _ => Ok(Json(json!({ "status": "ok" }))),
     }
 }
 
 /// `GET /health`: the readiness probe. Reads an order that is never placed, which fails if this
 /// node accepts no commands or no node can serve the order.
-async fn health(State(node): State<Node>) -> Result<Response, ApiError> {
+async fn health(State(node): State<Node>) -> Result<Json<Value>, ApiError> {
     // The reply is a rejection by the order. Only the fact that there is a reply matters.
     let _ = node.entity::<Orders>("health")?.ask(Read).timeout(HEALTH_TIMEOUT).await?;
-    Ok(Json(json!({ "status": "ok" })).into_response())
+    Ok(Json(json!({ "status": "ok" })))
 }

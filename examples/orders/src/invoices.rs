@@ -10,13 +10,13 @@
 //! network, the server that holds the file would do the check.
 
 use std::{
-    fs::{File, OpenOptions},
-    io::{self, Read, Seek, SeekFrom, Write},
+    fs::File,
+    io::{self, Write},
     path::PathBuf,
     time::Duration,
 };
 
-use duractor::{Env, Node, coordination::CoordinationError};
+use duractor::{Node, coordination::CoordinationError};
 
 /// The lock's name.
 const LOCK: &str = "invoices";
@@ -33,12 +33,7 @@ pub(crate) const LEASE: Duration = Duration::from_secs(3);
 pub enum InvoiceError {
     /// A later lock holder has already written. Nothing was written.
     #[error("fencing token {token} is stale: the invoice book already has token {last}")]
-    Stale {
-        /// The rejected token.
-        token: u64,
-        /// The highest token in the book.
-        last: u64,
-    },
+    Stale { token: u64, last: u64 },
     /// The lock could not be acquired. Nothing was written.
     #[error(transparent)]
     Lock(#[from] CoordinationError),
@@ -47,11 +42,9 @@ pub enum InvoiceError {
     File(#[from] io::Error),
 }
 
-/// The invoice file. Each line is one invoice: `number token order`.
+/// The invoice file, which need not exist. Each line is one invoice: `number token order`.
 #[derive(Debug, Clone)]
-pub struct Book {
-    path: PathBuf,
-}
+pub struct Book(pub PathBuf);
 
 /// One line of the book.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,28 +53,16 @@ pub struct Invoice {
     pub number: u64,
     /// The fencing token under which the invoice was written.
     pub token: u64,
-    /// The order's ID.
     pub order: String,
 }
 
 impl Book {
-    /// Creates a book backed by the file at `path`, which need not exist.
-    pub fn new(path: impl Into<PathBuf>) -> Self {
-        Self { path: path.into() }
-    }
-
     /// Returns the order's invoice, writing it under the cluster lock if there is none.
-    ///
-    /// # Errors
-    ///
-    /// Returns an [`InvoiceError`]. Retrying is safe, because an order that already has an invoice
-    /// gets the same one.
+    /// Retrying after an error is safe, because an order that has an invoice gets the same one.
     pub async fn invoice(&self, node: &Node, order: &str) -> Result<Invoice, InvoiceError> {
         let guard = node.lock(LOCK)?.try_acquire(LOCK_TIMEOUT).await?;
-        let book = self.clone();
-        let order = order.to_owned();
-        let token = guard.token();
-        let entered = Env::production().offload(move || book.enter(token, &order)).await;
+        let (book, order, token) = (self.clone(), order.to_owned(), guard.token());
+        let entered = node.env().offload(move || book.enter(token, &order)).await;
         if let Err(error) = guard.release().await {
             tracing::warn!(%error, "failed to release the invoice book's lock; it will be free \
                                     when its lease expires");
@@ -89,19 +70,12 @@ impl Book {
         entered.unwrap_or_else(|| Err(io::Error::other("the invoice was not written").into()))
     }
 
-    /// Writes an invoice for the order under `token`, unless it already has one. Blocks on disk
-    /// I/O.
-    ///
-    /// # Errors
-    ///
-    /// - [`InvoiceError::Stale`] if `token` is not higher than the last token in the book.
-    /// - [`InvoiceError::File`] if the file cannot be read or written.
+    /// Writes an invoice for the order under `token`, unless it already has one. The token must be
+    /// higher than the last one in the book. Blocks on disk I/O.
     pub fn enter(&self, token: u64, order: &str) -> Result<Invoice, InvoiceError> {
-        let mut options = OpenOptions::new();
-        let mut file =
-            options.read(true).write(true).create(true).truncate(false).open(&self.path)?;
+        let mut file = File::options().read(true).append(true).create(true).open(&self.0)?;
         file.lock()?;
-        let (invoices, end) = read(&mut file)?;
+        let (invoices, end) = read(&file)?;
         if let Some(has) = invoices.iter().find(|invoice| invoice.order == order) {
             return Ok(has.clone());
         }
@@ -111,33 +85,22 @@ impl Book {
         }
         let invoice = Invoice { number: number + 1, token, order: order.to_owned() };
         file.set_len(end)?;
-        file.seek(SeekFrom::End(0))?;
         file.write_all(format!("{} {token} {order}\n", invoice.number).as_bytes())?;
         file.sync_data()?;
         if end == 0
-            && let Some(dir) = self.path.canonicalize()?.parent()
+            && let Some(dir) = self.0.canonicalize()?.parent()
         {
             // A new file is durable only once its directory is synced too.
             File::open(dir)?.sync_all()?;
         }
         Ok(invoice)
     }
-
-    /// Returns all invoices.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if the file cannot be read or contains a line that is not an invoice.
-    pub fn read(&self) -> io::Result<Vec<Invoice>> {
-        Ok(read(&mut File::open(&self.path)?)?.0)
-    }
 }
 
 /// Returns the invoices and the offset at which the last one ends. An unterminated line was left by
 /// a crashed process and is ignored.
-fn read(file: &mut File) -> io::Result<(Vec<Invoice>, u64)> {
-    let mut text = String::new();
-    file.read_to_string(&mut text)?;
+pub fn read(file: &File) -> io::Result<(Vec<Invoice>, u64)> {
+    let text = io::read_to_string(file)?;
     let end = text.rfind('\n').map_or(0, |at| at + 1);
     let bad = |line| io::Error::other(format!("{line:?} is not a valid invoice line"));
     let invoices = text[..end].lines().map(|line| parse(line).ok_or_else(|| bad(line)));

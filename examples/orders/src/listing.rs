@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::{
     Json, Router,
     extract::{Query, State, rejection::QueryRejection},
-    http::{HeaderMap, StatusCode},
+    http::HeaderMap,
     response::{IntoResponse, Response},
     routing::get,
 };
@@ -20,11 +20,12 @@ use serde::{Deserialize, Serialize};
 use crate::{
     domain::{Line, Order, OrderEvent, Orders, Status, check_text},
     error::ApiError,
-    http::{CONSISTENCY_TOKEN, View, tenant_of},
+    headers::tenant_of,
+    http::{CONSISTENCY_TOKEN, View},
 };
 
 /// The name of the projection.
-pub const NAME: &str = "order-list";
+const NAME: &str = "order-list";
 const DEFAULT_LIMIT: usize = 100;
 const MAX_LIMIT: usize = 1000;
 /// How long a request waits for the writes of its token.
@@ -90,14 +91,14 @@ fn project(rows: &mut Rows<'_>, event: OrderEvent) -> Result<(), SinkError> {
 }
 
 /// Registers the projection that feeds `model`.
-pub fn register(builder: NodeBuilder, model: &ReadModel) -> NodeBuilder {
+pub(crate) fn register(builder: NodeBuilder, model: &ReadModel) -> NodeBuilder {
     let sink =
         model.sink(project).index(BY_TIME).index(BY_STATUS).index(BY_CUSTOMER).index(BY_BOTH);
     builder.project(ProjectionSpec::new(NAME, EventQuery::of::<Orders>(), sink))
 }
 
 /// Returns the route. `model` must be [registered](register) with the node.
-pub fn routes(node: Node, model: ReadModel) -> Router {
+pub(crate) fn routes(node: Node, model: ReadModel) -> Router {
     Router::new().route("/orders", get(list)).with_state((node, model))
 }
 
@@ -137,11 +138,11 @@ impl Parameters {
             "oldest" => selection,
             _ => return Err(bad_query("sort: must be newest or oldest")),
         };
-        let limit =
-            if self.limit.is_empty() { Some(DEFAULT_LIMIT) } else { self.limit.parse().ok() };
-        let limit = limit.filter(|it| (1..=MAX_LIMIT).contains(it));
-        let limit =
-            limit.ok_or_else(|| bad_query(&format!("limit: must be from 1 to {MAX_LIMIT}")))?;
+        let limit = match self.limit.parse() {
+            _ if self.limit.is_empty() => DEFAULT_LIMIT,
+            Ok(limit @ 1..=MAX_LIMIT) => limit,
+            _ => return Err(bad_query(&format!("limit: must be from 1 to {MAX_LIMIT}"))),
+        };
         let after = Some(&self.after).filter(|it| !it.is_empty()).map(|it| it.parse());
         Ok(selection.limit(limit).after(after.transpose()?))
     }
@@ -194,24 +195,21 @@ async fn list(
 }
 
 fn bad_query(message: &str) -> ApiError {
-    ApiError::new(StatusCode::BAD_REQUEST, "bad-query", message)
+    ApiError::bad_request("bad-query", message)
 }
 
 fn bad_token(error: &dyn std::error::Error) -> ApiError {
-    ApiError::new(StatusCode::BAD_REQUEST, "bad-token", format!("Consistency-Token: {error}"))
+    ApiError::bad_request("bad-token", format!("Consistency-Token: {error}"))
 }
 
 impl From<ReadError> for ApiError {
     fn from(error: ReadError) -> Self {
-        let unavailable = StatusCode::SERVICE_UNAVAILABLE;
         match &error {
-            ReadError::InvalidCursor => {
-                Self::new(StatusCode::BAD_REQUEST, "bad-cursor", format!("after: {error}"))
-            }
-            ReadError::Building { .. } => Self::new(unavailable, "building", error.to_string()),
+            ReadError::InvalidCursor => Self::bad_request("bad-cursor", format!("after: {error}")),
+            ReadError::Building { .. } => Self::unavailable("building", error.to_string()),
             // The reason can name files, so it is left to the projection's status.
             ReadError::Unavailable { .. } => {
-                Self::new(unavailable, "unavailable", "the list of orders cannot be read now")
+                Self::unavailable("unavailable", "the list of orders cannot be read now")
             }
             _ => Self::internal(&error),
         }
@@ -220,13 +218,12 @@ impl From<ReadError> for ApiError {
 
 impl From<ProjectionError> for ApiError {
     fn from(error: ProjectionError) -> Self {
-        let unavailable = StatusCode::SERVICE_UNAVAILABLE;
         match &error {
             ProjectionError::ForeignToken => bad_token(&error),
             ProjectionError::Timeout { .. } | ProjectionError::Parked { .. } => {
-                Self::new(unavailable, "behind", "the list does not have the token's write yet")
+                Self::unavailable("behind", "the list does not have the token's write yet")
             }
-            ProjectionError::Ask(_) => Self::new(unavailable, "unavailable", error.to_string()),
+            ProjectionError::Ask(_) => Self::unavailable("unavailable", error.to_string()),
             _ => Self::internal(&error),
         }
     }

@@ -24,7 +24,7 @@ use tracing::{Instrument, Level, Span, Subscriber};
 use tracing_opentelemetry::OpenTelemetrySpanExt;
 use tracing_subscriber::{Layer, filter::Targets, registry::LookupSpan};
 
-use crate::metadata::trace_context;
+use crate::headers::trace_context;
 
 /// Connects Duractor's commands to the spans of `tracing-opentelemetry`.
 pub struct OpenTelemetry;
@@ -58,10 +58,6 @@ pub struct Export(SdkTracerProvider);
 impl Export {
     /// Starts exporting if `OTEL_EXPORTER_OTLP_ENDPOINT` or `OTEL_EXPORTER_OTLP_TRACES_ENDPOINT`
     /// is set. The other standard `OTEL_*` variables apply too.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if the variables are invalid.
     pub fn from_environment() -> Result<Option<Self>, ExporterBuildError> {
         let is_set = |name| var_os(name).is_some_and(|value| !value.is_empty());
         if !is_set("OTEL_EXPORTER_OTLP_ENDPOINT") && !is_set("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT") {
@@ -95,11 +91,7 @@ impl Drop for Export {
 }
 
 /// Handles a request in a span that continues the caller's trace, or starts one.
-pub(crate) async fn trace_request(
-    route: MatchedPath,
-    mut request: Request,
-    next: Next,
-) -> Response {
+pub async fn trace_request(route: MatchedPath, mut request: Request, next: Next) -> Response {
     if ["/alive", "/health"].contains(&route.as_str()) {
         return next.run(request).await;
     }

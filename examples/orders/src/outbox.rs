@@ -11,14 +11,9 @@
 //! All this is needed only because the receiver relies on one numbered sequence of notices. For a
 //! call that stands alone, use an activity, as [`payment`](crate::payment) does.
 
-#![allow(missing_docs, reason = "field and variant names are self-explanatory")]
-
 use std::{collections::BTreeMap, time::Duration};
 
-use axum::{
-    body::Body,
-    http::{HeaderName, Request, Uri, header},
-};
+use axum::http::{HeaderName, Request, Uri, header};
 use duractor::{BoxError, Singleton, prelude::*};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
@@ -63,39 +58,10 @@ pub struct Waiting {
     pub last: u64,
 }
 
-#[derive(Debug, Clone, Command)]
-#[command(reply = (), name = "put")]
-pub struct Put {
-    pub notice: Notice,
-}
-
-/// Returns the oldest `count` notices.
-#[derive(Debug, Clone, Command)]
-#[command(reply = Vec<(u64, Notice)>, name = "oldest")]
-pub struct Oldest {
-    pub count: u32,
-}
-
-/// Marks all notices up to and including `to` as sent.
-#[derive(Debug, Clone, Command)]
-#[command(reply = (), name = "sent")]
-pub struct Sent {
-    pub to: u64,
-}
-
-/// Returns the number of notices ever added and the number still waiting.
-#[derive(Debug, Clone, Command)]
-#[command(reply = (u64, u64), name = "count")]
-pub struct CountNotices;
-
 pub struct Outbox;
 
-impl EventSourced for Outbox {
-    const KIND: &'static str = "outbox";
-    type State = Waiting;
-    type Event = OutboxEvent;
-    type Commands = (Put, Oldest, Sent, CountNotices);
-
+#[entity(kind = "outbox")]
+impl Outbox {
     fn apply(waiting: &mut Waiting, event: &OutboxEvent) {
         match event {
             OutboxEvent::Put { notice } => {
@@ -110,38 +76,32 @@ impl EventSourced for Outbox {
     fn settings(&self) -> EntitySettings {
         EntitySettings::default().snapshot_every(10_000).senders(200_000)
     }
-}
 
-impl Handle<Put> for Outbox {
-    fn handle(&self, _: &Waiting, Put { notice }: Put, _: &Context) -> Effect<Self, ()> {
+    #[command(name = "put")]
+    pub fn put(notice: Notice) -> Effect<Self, ()> {
         Self::persist(OutboxEvent::Put { notice }).no_reply()
     }
-}
 
-impl Handle<Oldest> for Outbox {
-    fn handle(
-        &self,
-        waiting: &Waiting,
-        Oldest { count }: Oldest,
-        _: &Context,
-    ) -> Effect<Self, Vec<(u64, Notice)>> {
+    /// Returns the oldest `count` notices.
+    #[command(name = "oldest")]
+    pub fn oldest(waiting: &Waiting, count: u32) -> Vec<(u64, Notice)> {
         let oldest = waiting.notices.iter().take(count as usize);
-        Effect::reply(oldest.map(|(number, notice)| (*number, notice.clone())).collect())
+        oldest.map(|(number, notice)| (*number, notice.clone())).collect()
     }
-}
 
-impl Handle<Sent> for Outbox {
-    fn handle(&self, waiting: &Waiting, Sent { to }: Sent, _: &Context) -> Effect<Self, ()> {
+    /// Marks all notices up to and including `to` as sent.
+    #[command(name = "sent")]
+    pub fn sent(waiting: &Waiting, to: u64) -> Effect<Self, ()> {
         match waiting.notices.first_key_value() {
             Some((first, _)) if *first <= to => Self::persist(OutboxEvent::Sent { to }).no_reply(),
             _ => Effect::reply(()),
         }
     }
-}
 
-impl Handle<CountNotices> for Outbox {
-    fn handle(&self, waiting: &Waiting, _: CountNotices, _: &Context) -> Effect<Self, (u64, u64)> {
-        Effect::reply((waiting.last, waiting.notices.len() as u64))
+    /// Returns the number of notices ever added and the number still waiting.
+    #[command(name = "count")]
+    pub fn count_notices(waiting: &Waiting) -> (u64, u64) {
+        (waiting.last, waiting.notices.len() as u64)
     }
 }
 
@@ -162,7 +122,7 @@ pub async fn mail(mailer: Singleton, receiver: Option<Uri>, pool: Pool) -> Resul
     // After a restore, some of the waiting notices have already been sent.
     mailer.work_resumed().await;
     loop {
-        let notices = outbox.ask(Oldest { count: BATCH }).await?;
+        let notices = outbox.oldest(BATCH).await?;
         let pause = if notices.is_empty() { POLL_INTERVAL } else { Duration::ZERO };
         // Check for shutdown between batches too: the mailer's shard cannot move until this
         // function returns.
@@ -177,43 +137,37 @@ pub async fn mail(mailer: Singleton, receiver: Option<Uri>, pool: Pool) -> Resul
         let mut sent = Ok(());
         let mut to = 0;
         for (number, notice) in &notices {
-            if let Some(receiver) = &receiver {
-                sent = send(&pool, receiver, &mailer, *number, notice).await;
-            } else {
-                tracing::info!(
-                    number,
-                    order = notice.order,
-                    text = notice.text,
-                    "no receiver is configured; discarding the notice"
-                );
-            }
+            sent = send(&pool, receiver.as_ref(), &mailer, *number, notice).await;
             if sent.is_err() {
                 break;
             }
             to = *number;
         }
         // Remove the notices that were accepted before any failure.
-        outbox.ask(Sent { to }).await?;
+        outbox.sent(to).await?;
         sent?;
     }
 }
 
 async fn send(
     pool: &Pool,
-    receiver: &Uri,
+    receiver: Option<&Uri>,
     mailer: &Singleton,
     number: u64,
     notice: &Notice,
 ) -> Result<(), BoxError> {
-    let request = Request::post(receiver.clone())
+    let Some(receiver) = receiver else {
+        tracing::info!(number, ?notice, "no receiver is configured; discarding the notice");
+        return Ok(());
+    };
+    let request = Request::post(receiver)
         .header(header::CONTENT_TYPE, "application/json")
         .header(NUMBER, number)
         .header(LINEAGE, mailer.lineage().number())
         .header(TOKEN, mailer.token())
-        .body(Body::from(serde_json::to_vec(notice)?))?;
-    let (status, _) = web::exchange(pool, request).await?;
-    match status.is_success() {
-        true => Ok(()),
-        false => Err(format!("the receiver responded to notice {number} with {status}").into()),
+        .body(serde_json::to_vec(notice)?.into())?;
+    match web::exchange(pool, request).await?.status() {
+        status if status.is_success() => Ok(()),
+        status => Err(format!("the receiver responded to notice {number} with {status}").into()),
     }
 }

@@ -5,10 +5,7 @@
 
 use std::time::Duration;
 
-use axum::{
-    body::Body,
-    http::{Request, StatusCode, Uri, header},
-};
+use axum::http::{Request, StatusCode, Uri, header};
 use duractor::{
     activity::{ActivityError, ActivitySettings, Attempt},
     prelude::*,
@@ -51,8 +48,8 @@ async fn charge(
     let request = Request::post(service.ok_or("this node was started without --payments")?)
         .header(header::CONTENT_TYPE, "application/json")
         .header("idempotency-key", attempt.idempotency_key())
-        .body(Body::from(body.to_string()))?;
-    match web::exchange(&pool, request).await?.0 {
+        .body(body.to_string().into())?;
+    match web::exchange(&pool, request).await?.status() {
         status if status.is_success() => Ok(()),
         StatusCode::PAYMENT_REQUIRED => Err(ActivityError::reject("the card was declined")),
         // No other status proves that the card was not charged, by this attempt or an earlier one.

@@ -2,9 +2,9 @@
 //!
 //! A batch of any size takes at most three statements: read the orders, delete, and upsert.
 
-use std::{collections::BTreeMap, ffi::OsStr, fmt};
+use std::collections::BTreeMap;
 
-use clap::{Arg, Args, ValueEnum, builder::TypedValueParser, error::ErrorKind};
+use clap::{Args, ValueEnum};
 use duractor::{
     BoxError, EventSourced, NodeBuilder,
     projection::{FailurePolicy, ProjectionSpec},
@@ -19,13 +19,13 @@ use crate::domain::{Order, OrderEvent, Orders};
 const NAME: &str = "reporting";
 
 /// Options of the reporting table.
-#[derive(Args, Debug, Clone, Default)]
+#[derive(Args, Default)]
 #[group(id = "reporting")]
 pub(crate) struct Options {
     /// Keep the table reporting.orders in this PostgreSQL database, given as a libpq URL or
     /// connection string. Set it on all nodes. PGPASSWORD can supply the password.
-    #[arg(long, value_name = "URL", value_parser = AddressParser)]
-    postgres: Option<Address>,
+    #[arg(long, value_name = "URL")]
+    postgres: Option<String>,
     /// Use this schema instead of "reporting". Clusters that share a database need one each.
     #[arg(long, value_name = "NAME", requires = "postgres")]
     postgres_schema: Option<String>,
@@ -45,14 +45,16 @@ enum OnFailure {
 
 impl Options {
     /// Registers the projection, if a database is configured.
-    pub(crate) fn add(&self, builder: NodeBuilder) -> NodeBuilder {
-        let Some(Address { database, .. }) = &self.postgres else { return builder };
+    pub(crate) fn add(&self, builder: NodeBuilder) -> Result<NodeBuilder, BoxError> {
+        let Some(url) = &self.postgres else { return Ok(builder) };
+        // The URL is not parsed by clap, which would print an invalid one with its password.
+        let database = Postgres::new(url).map_err(|error| format!("--postgres: {error}"))?;
         let sink = database.sink(Report).schema(self.postgres_schema.as_deref().unwrap_or(NAME));
         let spec = ProjectionSpec::new(NAME, EventQuery::of::<Orders>(), sink);
-        builder.project(spec.on_failure(match self.postgres_on_failure {
+        Ok(builder.project(spec.on_failure(match self.postgres_on_failure {
             OnFailure::Park => FailurePolicy::Park { attempts: 3 },
             OnFailure::Retry => FailurePolicy::Retry,
-        }))
+        })))
     }
 }
 
@@ -159,42 +161,5 @@ impl Row {
         }
         Orders::apply(&mut self.order, event);
         (self.events, self.updated_ms) = (self.events + 1, change.timestamp.0);
-    }
-}
-
-/// The value of `--postgres`.
-#[derive(Clone)]
-pub(crate) struct Address {
-    /// It may contain a password.
-    pub(crate) text: String,
-    pub(crate) database: Postgres,
-}
-
-impl fmt::Debug for Address {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.database.fmt(f)
-    }
-}
-
-/// Parses an [`Address`]. Unlike clap's own parsers, it does not print an invalid value.
-#[derive(Clone)]
-pub(crate) struct AddressParser;
-
-impl TypedValueParser for AddressParser {
-    type Value = Address;
-
-    fn parse_ref(
-        &self,
-        _: &clap::Command,
-        _: Option<&Arg>,
-        value: &OsStr,
-    ) -> Result<Address, clap::Error> {
-        let text = value.to_string_lossy().into_owned();
-        match Postgres::new(&text) {
-            Ok(database) => Ok(Address { text, database }),
-            Err(error) => {
-                Err(clap::Error::raw(ErrorKind::InvalidValue, format!("--postgres: {error}\n")))
-            }
-        }
     }
 }

@@ -5,11 +5,11 @@ use std::{sync::Arc, time::Duration};
 
 use axum::{
     Json, Router,
-    extract::{FromRef, Path, State},
+    extract::{Path, State},
     http::StatusCode,
     routing::{get, post},
 };
-use duractor::{Command, EventSourced, Handle, Node, coordination::LeaderError};
+use duractor::{Command, CommitStatus, EventSourced, Handle, Node, coordination::LeaderError};
 use serde_json::{Value, json};
 
 use crate::{
@@ -18,7 +18,8 @@ use crate::{
     depot::{DEPOT, Depot, Depots, LookInto, Stock},
     domain::{Orders, Read, Status, check_text},
     error::ApiError,
-    http::{Body, COMMAND_TIMEOUT, Key},
+    headers::Key,
+    http::{Body, COMMAND_TIMEOUT},
     invoices::{Book, InvoiceError},
     leader::{Leads, WhoLeads},
     outbox::{CountNotices, OUTBOX, Outbox},
@@ -28,30 +29,21 @@ use crate::{
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The router clones its state several times for each request, and a node has many handles.
-#[derive(Clone)]
-struct Shop {
-    node: Arc<Node>,
-    book: Option<Book>,
-}
-
-impl FromRef<Shop> for Node {
-    fn from_ref(shop: &Shop) -> Node {
-        Node::clone(&shop.node)
-    }
-}
+type Shop = State<Arc<Node>>;
+type Reply<T> = Result<Json<T>, ApiError>;
 
 /// Returns the routes. Without a book, no invoices are written.
-pub fn routes(node: Node, book: Option<Book>) -> Router {
+pub(crate) fn routes(node: Node, book: Option<Book>) -> Router {
     Router::new()
         .route("/orders/{id}/checkout", post(start).get(checkout))
-        .route("/orders/{id}/invoice", post(invoice))
+        .route("/orders/{id}/invoice", post(move |node, id, key| invoice(book, node, id, key)))
         .route("/accounts/{id}", get(account))
         .route("/accounts/{id}/deposit", post(deposit))
         .route("/depot", get(depot))
         .route("/depot/stock", post(stock))
         .route("/outbox", get(outbox))
         .route("/leader", get(leader))
-        .with_state(Shop { node: Arc::new(node), book })
+        .with_state(Arc::new(node))
 }
 
 /// Sends a command to an entity. With a key, it is executed once however often it is retried.
@@ -61,13 +53,13 @@ where
     C: Command,
 {
     let entity = node.tenant(key.tenant.clone()).entity::<E>(id)?;
-    let ask = entity.ask(command).request_id(key.request()?).metadata(key.metadata);
+    let ask = entity.ask(command).request_id(key.id).metadata(key.metadata);
     Ok(ask.timeout(COMMAND_TIMEOUT).await?)
 }
 
 /// `POST /orders/{id}/checkout`. The checkout continues in the background after the response.
 async fn start(
-    State(node): State<Node>,
+    node: Shop,
     Path(id): Path<String>,
     key: Key,
     Body(start): Body<Start>,
@@ -77,20 +69,12 @@ async fn start(
     Ok((StatusCode::ACCEPTED, Json(started)))
 }
 
-async fn checkout(
-    State(node): State<Node>,
-    Path(id): Path<String>,
-    key: Key,
-) -> Result<Json<Checkout>, ApiError> {
+async fn checkout(node: Shop, Path(id): Path<String>, key: Key) -> Reply<Checkout> {
     Ok(Json(ask::<Checkouts, _>(&node, &id, key, LookAtCheckout).await?))
 }
 
 /// `POST /orders/{id}/invoice`. An order has only one invoice, however often it is requested.
-async fn invoice(
-    State(Shop { node, book }): State<Shop>,
-    Path(id): Path<String>,
-    key: Key,
-) -> Result<Json<Value>, ApiError> {
+async fn invoice(book: Option<Book>, node: Shop, Path(id): Path<String>, key: Key) -> Reply<Value> {
     let none = || ApiError::new(StatusCode::NOT_FOUND, "no-book", "no invoice book is configured");
     // The book is one file, which belongs to the default tenant.
     let book = book.filter(|_| key.tenant.is_default()).ok_or_else(none)?;
@@ -102,33 +86,25 @@ async fn invoice(
     Ok(Json(json!({ "order": id, "number": invoice.number, "token": invoice.token })))
 }
 
-async fn account(
-    State(node): State<Node>,
-    Path(id): Path<String>,
-    key: Key,
-) -> Result<Json<Account>, ApiError> {
+async fn account(node: Shop, Path(id): Path<String>, key: Key) -> Reply<Account> {
     Ok(Json(ask::<Accounts, _>(&node, &id, key, LookAt).await?))
 }
 
 async fn deposit(
-    State(node): State<Node>,
+    node: Shop,
     Path(id): Path<String>,
     key: Key,
     Body(deposit): Body<Deposit>,
-) -> Result<Json<Account>, ApiError> {
+) -> Reply<Account> {
     Ok(Json(ask::<Accounts, _>(&node, &id, key, deposit).await??))
 }
 
-async fn depot(State(node): State<Node>, key: Key) -> Result<Json<Depot>, ApiError> {
+async fn depot(node: Shop, key: Key) -> Reply<Depot> {
     Ok(Json(ask::<Depots, _>(&node, DEPOT, key, LookInto).await?))
 }
 
 /// `POST /depot/stock`. One depot holds all articles, so the length of their names is limited.
-async fn stock(
-    State(node): State<Node>,
-    key: Key,
-    Body(stock): Body<Stock>,
-) -> Result<Json<Value>, ApiError> {
+async fn stock(node: Shop, key: Key, Body(stock): Body<Stock>) -> Reply<Value> {
     check_text("sku", &stock.sku)?;
     let sku = stock.sku.clone();
     let pieces = ask::<Depots, _>(&node, DEPOT, key, stock).await?;
@@ -136,13 +112,13 @@ async fn stock(
 }
 
 /// `GET /outbox`: returns the number of notices ever added and the number waiting to be sent.
-async fn outbox(State(node): State<Node>, key: Key) -> Result<Json<Value>, ApiError> {
+async fn outbox(node: Shop, key: Key) -> Reply<Value> {
     let (put, waiting) = ask::<Outbox, _>(&node, OUTBOX, key, CountNotices).await?;
     Ok(Json(json!({ "put": put, "waiting": waiting })))
 }
 
 /// `GET /leader`: handled by the leader, whichever node receives the request.
-async fn leader(State(node): State<Node>) -> Result<Json<Leads>, ApiError> {
+async fn leader(node: Shop) -> Reply<Leads> {
     Ok(Json(node.leader().forward(WhoLeads, LEADER_TIMEOUT).await?))
 }
 
@@ -163,7 +139,7 @@ impl From<InvoiceError> for ApiError {
     fn from(error: InvoiceError) -> Self {
         match &error {
             InvoiceError::Stale { .. } | InvoiceError::Lock(_) => {
-                Self::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", error.to_string())
+                Self::unavailable("unavailable", error.to_string())
             }
             InvoiceError::File(_) => Self::internal(&error),
         }
@@ -172,6 +148,9 @@ impl From<InvoiceError> for ApiError {
 
 impl From<LeaderError> for ApiError {
     fn from(error: LeaderError) -> Self {
-        Self::no_reply(error.commit_status(), error.to_string())
+        match error.commit_status() {
+            CommitStatus::None => Self::unavailable("unavailable", error.to_string()),
+            CommitStatus::Unknown => Self::unavailable("outcome-unknown", error.to_string()),
+        }
     }
 }

@@ -15,11 +15,12 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | [`program`] | any program as a child process: its output, its signals and its end |
 //! | [`wire`] | messages between parent and node |
 //! | [`control`] | the parent's side of the control connection |
 //! | `whose` | identification of the node at the other end of a connection |
 //! | [`proxy`] | the network between the nodes, which can be partitioned |
-//! | [`child`] | one node process: start, kill, freeze and stop |
+//! | [`child`] | one node process with its control connection |
 //! | [`serve`] | in the node: its side of the control connection |
 //! | [`whole`] | in the node: a complete node with cluster membership and entities |
 //! | [`cluster`] | in the parent: all nodes of a cluster |
@@ -27,6 +28,7 @@
 pub mod child;
 pub mod cluster;
 pub mod control;
+pub mod program;
 pub mod proxy;
 pub mod serve;
 pub mod whole;
@@ -35,6 +37,7 @@ pub mod wire;
 
 pub use child::Child;
 pub use cluster::{Cluster, Setup};
+pub use program::{PATIENCE, Process, poll};
 pub use proxy::{Cut, Proxy};
 pub use whole::{Application, WholeNode};
 

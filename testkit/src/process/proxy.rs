@@ -112,8 +112,8 @@ impl Proxy {
     }
 
     /// Returns the shared address of `to`. Cuts apply to connections from nodes whose
-    /// [process](Self::set_process) is known; all other connections always pass. Processes are
-    /// identified only on Linux.
+    /// [process](Self::set_process) is known, and all other connections count as those of node 0.
+    /// Processes are identified only on Linux.
     #[must_use]
     pub fn open_address(&self, to: u32) -> Option<SocketAddr> {
         self.open.get(&to).copied()

@@ -15,6 +15,7 @@ mod entity;
 mod entity_faults;
 mod mocks;
 mod outside;
+mod process;
 mod projection;
 mod releases;
 mod sim;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::{account::Account, depot::Depot, invoices::Invoice};
+use orders::{account::Account, depot::Depot, invoices::Invoice};
 
 /// An order whose checkout was attempted.
 #[derive(Debug, Clone, PartialEq, Eq)]

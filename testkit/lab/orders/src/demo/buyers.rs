@@ -3,32 +3,19 @@
 //! Some buyers have no money, some order an article that is out of stock, and some offer the wrong
 //! price. Their checkouts run while nodes are killed, and are audited at the end.
 
-use std::{
-    path::Path,
-    sync::{
-        Arc,
-        atomic::{AtomicU32, Ordering::Relaxed},
-    },
-    time::Duration,
-};
+use std::{cell::Cell, fs::File, path::Path, time::Duration};
 
-use axum::http::Method;
-use serde::de::DeserializeOwned;
+use futures_util::future::try_join_all;
+use orders::{account::Account, invoices};
 use serde_json::{Value, json};
-use tokio::{
-    task::JoinSet,
-    time::{Instant, sleep},
-};
 
 use super::{
     Options,
     audit::{Facts, Purchase},
-    client::Client,
-    load,
     mock::Mock,
     receiver::Inbox,
 };
-use crate::invoices::Book;
+use crate::{Result, client::Client};
 
 /// Number of concurrent checkouts.
 const CONCURRENCY: u32 = 8;
@@ -41,7 +28,6 @@ const DEPOSIT: u64 = 1_000_000_000;
 const STOCKED: u64 = 1_000_000_000;
 /// Timeout of a checkout, allowing for node failures.
 const CHECKOUT_TIMEOUT: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Returns the number of checkouts that accompany the other clients' orders.
 pub(super) fn checkouts(options: &Options) -> u32 {
@@ -50,32 +36,20 @@ pub(super) fn checkouts(options: &Options) -> u32 {
 
 /// Opens the accounts, stocks the depot, and runs `all` checkouts, which it counts in `next`.
 /// Returns the purchases.
-pub(super) async fn buy_all(
-    client: &Client,
-    all: u32,
-    next: Arc<AtomicU32>,
-) -> Result<Vec<Purchase>, String> {
-    let stock = json!({ "sku": "tea", "pieces": STOCKED });
-    send(client, "/depot/stock", Some("stock"), &stock).await?;
+pub(super) async fn buy_all(client: &Client, all: u32, next: &Cell<u32>) -> Result<Vec<Purchase>> {
+    client.post("/depot/stock", "stock", &json!({ "sku": "tea", "pieces": STOCKED })).await?;
     for buyer in 0..BUYERS - 1 {
         let path = format!("/accounts/{}/deposit", name(buyer));
-        send(client, &path, Some(&format!("deposit-{buyer}")), &json!({ "cents": DEPOSIT }))
-            .await?;
+        client.post(&path, "deposit", &json!({ "cents": DEPOSIT })).await?;
     }
-    let mut buying = JoinSet::new();
-    for _ in 0..CONCURRENCY {
-        let (client, next) = (client.clone(), next.clone());
-        buying.spawn(async move {
-            let mut bought = Vec::new();
-            loop {
-                match next.fetch_add(1, Relaxed) {
-                    number if number < all => bought.push(buy(&client, number).await?),
-                    _ => return Ok::<_, String>(bought),
-                }
-            }
-        });
-    }
-    load::all(buying).await
+    let buyer = async |_| -> Result<Vec<Purchase>> {
+        let mut bought = Vec::new();
+        while next.get() < all {
+            bought.push(buy(client, next.replace(next.get() + 1)).await?);
+        }
+        Ok(bought)
+    };
+    Ok(try_join_all((0..CONCURRENCY).map(buyer)).await?.concat())
 }
 
 fn name(buyer: u32) -> String {
@@ -83,7 +57,7 @@ fn name(buyer: u32) -> String {
 }
 
 /// Runs one purchase, from placing the order to its invoice.
-async fn buy(client: &Client, number: u32) -> Result<Purchase, String> {
+async fn buy(client: &Client, number: u32) -> Result<Purchase> {
     let buyer = number % BUYERS;
     let pieces = number % 3 + 1;
     let cents = u64::from(pieces) * 500;
@@ -95,23 +69,17 @@ async fn buy(client: &Client, number: u32) -> Result<Purchase, String> {
     let line =
         json!({ "sku": if rare { "rare" } else { "tea" }, "quantity": pieces, "unit_cents": 500 });
     let place = json!({ "customer": name(buyer), "lines": [line] });
-    let order = send(client, "/orders", Some(&key("place")), &place).await?;
+    let order = client.post("/orders", &key("place"), &place).await?;
     let order = order["id"].as_str().ok_or("an order has no id")?.to_owned();
     let start = json!({ "account": name(buyer), "amount_cents": cents + u64::from(wrong_price) });
     let path = format!("/orders/{order}/checkout");
-    send(client, &path, Some(&key("checkout")), &start).await?;
+    client.post(&path, &key("checkout"), &start).await?;
 
-    let deadline = Instant::now() + CHECKOUT_TIMEOUT;
-    let stage = loop {
-        let stage = get::<Value>(client, &path).await?["stage"].as_str().map(str::to_owned);
-        let stage = stage.unwrap_or_default();
-        if stage == "shipped" || stage == "refused" || Instant::now() > deadline {
-            break stage;
-        }
-        sleep(POLL_INTERVAL).await;
-    };
+    let has_ended = |it: &Value| it["stage"] == "shipped" || it["stage"] == "refused";
+    let checkout = client.get_when(&path, CHECKOUT_TIMEOUT, has_ended).await?;
+    let stage = checkout["stage"].as_str().unwrap_or_default().to_owned();
     if stage == "shipped" {
-        send(client, &format!("/orders/{order}/invoice"), None, &json!({})).await?;
+        client.post(&format!("/orders/{order}/invoice"), &key("invoice"), &json!({})).await?;
     }
     let ships = !poor && !rare && !wrong_price;
     // An order with insufficient funds or the wrong amount was never paid, so it stays open.
@@ -121,9 +89,7 @@ async fn buy(client: &Client, number: u32) -> Result<Purchase, String> {
         (_, true) => "cancelled",
         _ => "open",
     };
-    let buyer = name(buyer);
-    let pieces = pieces.into();
-    let status = String::new();
+    let (buyer, pieces, status) = (name(buyer), pieces.into(), String::new());
     Ok(Purchase { order, buyer, cents, pieces, ships, stage, status, must_be })
 }
 
@@ -133,13 +99,10 @@ pub(super) async fn collect_facts(
     mut purchases: Vec<Purchase>,
     receiver: &Mock<Inbox>,
     book: &Path,
-) -> Result<Facts, String> {
-    let deadline = Instant::now() + CHECKOUT_TIMEOUT;
-    while get::<Value>(client, "/outbox").await?["waiting"] != 0 && Instant::now() < deadline {
-        sleep(POLL_INTERVAL).await;
-    }
+) -> Result<Facts> {
+    client.get_when("/outbox", CHECKOUT_TIMEOUT, |it: &Value| it["waiting"] == 0).await?;
     for purchase in &mut purchases {
-        let order: Value = get(client, &format!("/orders/{}", purchase.order)).await?;
+        let order: Value = client.get(&format!("/orders/{}", purchase.order)).await?;
         purchase.status = order["status"].as_str().unwrap_or_default().to_owned();
     }
     let mut facts = Facts { purchases, stocked: STOCKED, ..Facts::default() };
@@ -147,39 +110,13 @@ pub(super) async fn collect_facts(
         let deposited = if buyer == BUYERS - 1 { 0 } else { DEPOSIT };
         let path = format!("/accounts/{}", name(buyer));
         // The last order's capture may still be in flight when the order is shipped.
-        let account = loop {
-            let account: crate::account::Account = get(client, &path).await?;
-            if account.reserved.is_empty() || Instant::now() > deadline {
-                break account;
-            }
-            sleep(POLL_INTERVAL).await;
-        };
+        let is_settled = |account: &Account| account.reserved.is_empty();
+        let account = client.get_when(&path, CHECKOUT_TIMEOUT, is_settled).await?;
         facts.accounts.insert(name(buyer), (deposited, account));
     }
-    facts.depot = get(client, "/depot").await?;
+    facts.depot = client.get("/depot").await?;
     facts.left = facts.depot.stock.get("tea").copied().unwrap_or_default();
     facts.notices = receiver.state().taken.clone();
-    facts.book = Book::new(book).read().map_err(|error| error.to_string())?;
+    facts.book = invoices::read(&File::open(book)?)?.0;
     Ok(facts)
-}
-
-pub(super) async fn send(
-    client: &Client,
-    path: &str,
-    key: Option<&str>,
-    body: &Value,
-) -> Result<Value, String> {
-    let (status, response) = client.request(&Method::POST, path, key, body).await?;
-    match status.is_success() {
-        true => Ok(response),
-        false => Err(format!("POST {path}: {status}: {response}")),
-    }
-}
-
-pub(super) async fn get<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T, String> {
-    let (status, response) = client.request(&Method::GET, path, None, &Value::Null).await?;
-    if !status.is_success() {
-        return Err(format!("GET {path}: {status}: {response}"));
-    }
-    serde_json::from_value(response).map_err(|error| format!("GET {path}: {error}"))
 }

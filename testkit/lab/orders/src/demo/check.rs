@@ -95,11 +95,6 @@ impl Found {
         }
     }
 
-    /// Records a valid request that was rejected.
-    pub fn refused(&mut self, rejection: &str) {
-        self.wrong(format!("rejected: {rejection}"));
-    }
-
     /// Records any other fault.
     pub fn wrong(&mut self, what: String) {
         self.different += 1;

@@ -1,338 +1,188 @@
-//! The load generator, the kills during the load, and the final check.
+//! The load generator, and the final check of its orders.
 
 use std::{
-    path::Path,
-    sync::{
-        Arc,
-        atomic::{AtomicU32, Ordering::Relaxed},
-    },
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
     time::Duration,
 };
 
 use axum::http::{Method, StatusCode};
+use duractor::Env;
+use futures_util::{StreamExt, TryStreamExt, future::try_join_all, stream};
 use serde_json::Value;
-use tokio::{
-    sync::Semaphore,
-    task::JoinSet,
-    time::{Instant, sleep},
-};
+use tokio::{sync::Semaphore, time::sleep};
 
 use super::{
     Options, Plant,
     check::{Actual, Expected, Found},
-    client::Client,
     plan::{Step, steps},
-    reporting,
-    server::Server,
-    timeline::Timeline,
+    timeline::Request,
 };
-
-/// Each client's pause after an order, so that the load lasts until all nodes are restarted.
-pub(super) const REST: Duration = Duration::from_millis(50);
+use crate::{Result, client::Client};
 
 /// Results of the demo.
-pub(crate) struct Outcome {
-    pub(crate) sent: u64,
-    pub(crate) acknowledged: u64,
+pub(super) struct Outcome {
+    pub(super) sent: u64,
+    pub(super) acknowledged: usize,
     /// Time from the first request to the last response.
-    pub(crate) took: Duration,
+    pub(super) took: Duration,
     /// Time from each kill to the first response after it.
-    pub(crate) back: Vec<Duration>,
-    pub(crate) found: Found,
+    pub(super) back: Vec<Duration>,
+    pub(super) found: Found,
 }
 
-/// An order whose requests have all completed.
-pub(crate) struct Done {
-    /// The order's number, or `None` if it was never placed.
-    number: Option<u32>,
-    pub(crate) expected: Expected,
-    /// How many of its requests were acknowledged.
-    pub(crate) steps: u64,
-    /// A valid request that was rejected. No further requests were sent.
-    rejection: Option<String>,
-}
-
-pub(crate) async fn run(options: &Options) -> Result<Outcome, String> {
-    let dir = tempfile::Builder::new().prefix("duractor-orders-").tempdir();
-    let dir = dir.map_err(|error| format!("cannot create a temporary directory: {error}"))?;
-    let server = Server::start_alone(dir.path(), &reporting::arguments(options), &[]).await?;
-    let client = Client::new(vec![server.address]);
-    println!("  server started, data in {}", dir.path().display());
-
-    let start = Instant::now();
-    let work = Arc::new(Work::new(options, client.clone()));
-    let mut back = Vec::new();
-    let kills = kill_meanwhile(options, &work, server, dir.path(), &mut back);
-    let (server, mut orders) = tokio::try_join!(kills, place_all(options, &work))?;
-    let took = start.elapsed();
-    let sent = client.sent();
-    let acknowledged = orders.iter().map(|done| done.steps).sum();
-
-    // Kill the server once more, so that nothing that is checked can come from its memory.
-    let last = "the last request, so that the check reads from disk";
-    let server = kill(options, server, dir.path(), &client, last, &mut back).await?;
-    if options.plant == Some(Plant::Lost) {
-        orders.push(never_placed(options.orders));
-    }
-    let orders = Arc::new(orders);
-    let mut found = check_all(options, &client, &orders, false).await?;
-    reporting::check(options, orders.iter().map(|done| &done.expected).collect(), &mut found)
-        .await?;
-    let killed = server.kill().await;
-    killed.map_err(|error| format!("cannot kill the server: {error}"))?;
-    Ok(Outcome { sent, acknowledged, took, back, found })
-}
-
-/// State shared by the clients.
-pub(crate) struct Work {
-    client: Client,
-    /// Total number of orders to place.
-    orders: AtomicU32,
-    /// Pause after each order.
-    rest: Duration,
+/// Concurrent clients that send the requests of the [plan](super::plan).
+pub struct Work {
+    /// Sends all requests.
+    pub client: Client,
+    /// The number of orders to place. Set it to 0 to stop the load.
+    pub orders: Cell<u32>,
+    /// The pause before each request.
+    pub pause: Duration,
+    /// The acknowledged state of each order whose requests have all completed, by its number.
+    pub done: RefCell<BTreeMap<u32, Expected>>,
+    /// The times of each order's requests.
+    pub(super) timeline: RefCell<BTreeMap<u32, Vec<Request>>>,
+    /// Valid requests that were rejected. Their orders got no further requests.
+    rejections: RefCell<Vec<String>>,
     plant: Option<Plant>,
-    next: AtomicU32,
+    next: Cell<u32>,
     /// Gains one permit per completed request.
     completed: Semaphore,
-    timeline: Option<Arc<Timeline>>,
+    env: Env,
 }
 
 impl Work {
-    pub(crate) fn new(options: &Options, client: Client) -> Self {
-        let &Options { orders, plant, rolling, .. } = options;
-        // In a rolling restart, the clients continue until all nodes are restarted.
-        let (orders, rest) = if rolling { (u32::MAX, REST) } else { (orders, Duration::ZERO) };
-        let orders = AtomicU32::new(orders);
-        let next = AtomicU32::new(0);
-        Self { client, orders, rest, plant, next, completed: Semaphore::new(0), timeline: None }
+    /// Creates a load that does not end by itself.
+    pub fn endless(client: Client, pause: Duration) -> Self {
+        let (done, timeline, rejections, plant, next) = Default::default();
+        let (orders, completed, env) = (u32::MAX.into(), Semaphore::new(0), Env::production());
+        Self { client, orders, pause, done, timeline, rejections, plant, next, completed, env }
     }
 
-    /// Creates work that does not end by itself, and records the times of its requests.
-    pub(super) fn endless(client: Client, timeline: Arc<Timeline>) -> Self {
-        let orders = AtomicU32::new(u32::MAX);
-        let next = AtomicU32::new(0);
-        let completed = Semaphore::new(0);
-        let timeline = Some(timeline);
-        Self { client, orders, rest: Duration::ZERO, plant: None, next, completed, timeline }
-    }
-
-    /// Stops the clients from starting new orders.
-    pub(crate) fn stop(&self) {
-        self.orders.store(0, Relaxed);
+    pub(super) fn new(client: Client, options: &Options) -> Self {
+        let work = Self::endless(client, Duration::ZERO);
+        Self { orders: options.orders.into(), plant: options.plant, ..work }
     }
 
     /// Waits until `requests` more requests have completed.
-    pub(crate) async fn wait_completed(&self, requests: u32) -> Result<(), String> {
-        let permits = self.completed.acquire_many(requests).await;
-        permits.map_err(|error| error.to_string())?.forget();
+    pub(super) async fn wait_completed(&self, requests: u32) -> Result {
+        self.completed.acquire_many(requests).await?.forget();
         Ok(())
     }
 
-    /// Runs one client, which places orders in sequence until none are left.
-    async fn place_orders(self: Arc<Self>) -> Result<Vec<Done>, String> {
-        let mut done = Vec::new();
-        loop {
-            let number = self.next.fetch_add(1, Relaxed);
-            if number >= self.orders.load(Relaxed) {
-                return Ok(done);
-            }
-            done.push(self.place_order(number).await?);
-            if !self.rest.is_zero() {
-                sleep(self.rest).await;
-            }
-        }
+    pub(super) fn acknowledged(&self) -> usize {
+        self.timeline.borrow().values().flatten().filter(|it| it.acknowledged.is_some()).count()
     }
 
-    async fn place_order(&self, number: u32) -> Result<Done, String> {
-        let nothing = Expected::default();
-        let no_id = String::new();
-        let mut done = Done { number: Some(number), expected: nothing, steps: 0, rejection: None };
-        let all = steps(number);
-        let left = all.len();
-        for (count, step) in (0..).zip(all) {
-            let id = if count == 0 { &no_id } else { &done.expected.id };
-            let path = path(id, &step.path);
-            if self.plant == Some(Plant::Doubled) && (number, count) == (0, 1) {
-                self.client.request(&step.method, &path, Some("another"), &step.body).await?;
+    /// Runs this many clients, each of which places orders in sequence until none are left.
+    pub async fn run(&self, clients: u32) -> Result {
+        let client = async |_| -> Result {
+            while self.next.get() < self.orders.get() {
+                let number = self.next.replace(self.next.get() + 1);
+                let expected = self.place_order(number).await?;
+                self.done.borrow_mut().insert(number, expected);
             }
-            let key = key(number, count);
-            self.timeline.iter().for_each(|timeline| timeline.send(number));
-            let response = self.client.request(&step.method, &path, Some(&key), &step.body).await?;
-            let (StatusCode::OK | StatusCode::CREATED, order) = response else {
-                done.rejection =
-                    Some(format!("{} {path}: {}: {}", step.method, response.0, response.1));
-                // The kills are timed by request count, so count the requests that will not be
-                // sent.
-                self.completed.add_permits(left - count as usize);
-                return Ok(done);
+            Ok(())
+        };
+        try_join_all((0..clients).map(client)).await.map(drop)
+    }
+
+    pub(super) async fn place_order(&self, number: u32) -> Result<Expected> {
+        let (all, mut expected) = (steps(number), Expected::default());
+        for (count, Step { method, path, body, events }) in all.iter().enumerate() {
+            if !self.pause.is_zero() {
+                sleep(self.pause).await;
+            }
+            let path = if count == 0 {
+                "/orders".into()
+            } else {
+                format!("/orders/{}{path}", expected.id)
             };
-            self.timeline.iter().for_each(|timeline| timeline.acknowledge(number));
-            done.acknowledge(step, order);
+            if self.plant == Some(Plant::Doubled) && (number, count) == (0, 1) {
+                self.client.ask(method, &path, Some("another"), body).await?;
+            }
+            let request = Request { sent: self.env.clock.now(), acknowledged: None };
+            self.timeline.borrow_mut().entry(number).or_default().push(request);
+            let order = match self
+                .client
+                .ask(method, &path, Some(&key(number, count)), body)
+                .await?
+                .success()
+            {
+                Ok(order) => order,
+                Err(error) => {
+                    self.rejections.borrow_mut().push(format!("{method} {path}: {error}"));
+                    // The kills are timed by request count, so count those that will not be sent.
+                    self.completed.add_permits(all.len() - count);
+                    break;
+                }
+            };
+            self.timeline.borrow_mut().entry(number).or_default()[count].acknowledged =
+                Some(self.env.clock.now());
+            if count == 0 {
+                expected.id = order["id"].as_str().unwrap_or_default().to_owned();
+                expected.placed = order.clone();
+            }
+            expected.events.extend(events.iter().cloned());
+            expected.order = order;
             self.completed.add_permits(1);
         }
-        Ok(done)
+        Ok(expected)
     }
-}
 
-impl Done {
-    fn acknowledge(&mut self, step: Step, order: Value) {
-        let expected = &mut self.expected;
-        if self.steps == 0 {
-            expected.id = order["id"].as_str().unwrap_or_default().to_owned();
-            expected.placed = order.clone();
+    /// Compares every order with the stored data. If `local` is true, reads the history from the log
+    /// of the one node that `client` uses.
+    pub(super) async fn check(&self, client: &Client, clients: u32, local: bool) -> Result<Found> {
+        let (mut found, done) = (Found::default(), self.done.borrow().clone());
+        self.rejections.borrow().iter().for_each(|it| found.wrong(format!("rejected: {it}")));
+        let placed = done.into_iter().filter(|(_, expected)| !expected.id.is_empty());
+        let fetch = async |(number, expected): (u32, Expected)| {
+            fetch_order(client, number, &expected.id, local).await.map(|actual| (expected, actual))
+        };
+        let mut fetched = stream::iter(placed).map(fetch).buffer_unordered(clients as usize);
+        while let Some((expected, actual)) = fetched.try_next().await? {
+            found.compare(&expected, &actual);
         }
-        self.steps += 1;
-        expected.events.extend(step.events);
-        expected.order = order;
+        if self.plant == Some(Plant::Lost) {
+            let (id, events) = ("0".repeat(32), steps(0).remove(0).events);
+            let history = history(client, &id, local).await?;
+            let never_placed = Expected { id, events, ..Expected::default() };
+            found.compare(&never_placed, &Actual { history, ..Actual::default() });
+        }
+        Ok(found)
     }
-}
-
-/// Returns the path of a step. The first step has no order ID yet.
-fn path(id: &str, rest: &str) -> String {
-    if id.is_empty() { format!("/orders{rest}") } else { format!("/orders/{id}{rest}") }
 }
 
 /// Returns a request's idempotency key, which its retries share.
-pub(super) fn key(number: u32, step: u32) -> String {
+pub(super) fn key(number: u32, step: usize) -> String {
     format!("order-{number}-step-{step}")
 }
 
-pub(crate) fn requests(options: &Options) -> usize {
-    (0..options.orders).map(|number| steps(number).len()).sum()
+/// Returns the number of requests between two kills. Even the last kill then happens under load.
+pub(super) fn between_kills(options: &Options) -> u32 {
+    (0..options.orders).map(|number| steps(number).len() as u32).sum::<u32>() / (options.kills + 1)
 }
 
-pub(crate) async fn place_all(options: &Options, work: &Arc<Work>) -> Result<Vec<Done>, String> {
-    let mut clients = JoinSet::new();
-    for _ in 0..options.clients {
-        clients.spawn(work.clone().place_orders());
+/// Fetches the stored state of an order, and places it again.
+async fn fetch_order(client: &Client, number: u32, id: &str, local: bool) -> Result<Actual> {
+    let order = get(client, &format!("/orders/{id}")).await?;
+    let mut events = history(client, id, local).await?;
+    let Step { method, body, .. } = &steps(number)[0];
+    let placed_again = client.ask(method, "/orders", Some(&key(number, 0)), body).await?.body;
+    // Placing the order again must not change its history. If it was lost, that creates a new one.
+    if order.is_some() {
+        events = history(client, id, local).await?;
     }
-    all(clients).await
+    Ok(Actual { order, history: events, placed_again: Some(placed_again) })
 }
 
-pub(super) async fn all<T: 'static>(
-    mut tasks: JoinSet<Result<Vec<T>, String>>,
-) -> Result<Vec<T>, String> {
-    let mut results = Vec::new();
-    while let Some(result) = tasks.join_next().await {
-        results.extend(result.map_err(|error| error.to_string())??);
-    }
-    Ok(results)
-}
-
-/// Kills the server at even intervals, measured in acknowledged requests, so that even the last
-/// kill happens under load.
-async fn kill_meanwhile(
-    options: &Options,
-    work: &Work,
-    mut server: Server,
-    dir: &Path,
-    back: &mut Vec<Duration>,
-) -> Result<Server, String> {
-    let between = requests(options) as u32 / (options.kills + 1);
-    for count in 1..=options.kills {
-        work.wait_completed(between).await?;
-        let when = format!("{} requests", count * between);
-        server = kill(options, server, dir, &work.client, &when, back).await?;
-    }
-    Ok(server)
-}
-
-/// Kills the server, starts a new one in the same directory, and waits for its first response.
-async fn kill(
-    options: &Options,
-    server: Server,
-    dir: &Path,
-    client: &Client,
-    when: &str,
-    back: &mut Vec<Duration>,
-) -> Result<Server, String> {
-    let start = Instant::now();
-    server.kill().await.map_err(|error| format!("cannot kill the server: {error}"))?;
-    let server = Server::start_alone(dir, &reporting::arguments(options), &[]).await?;
-    client.set_address(server.address);
-    client.request(&Method::GET, "/health", None, &Value::Null).await?;
-    let took = start.elapsed();
-    println!("  SIGKILL after {when}: responding again after {} ms", took.as_millis());
-    back.push(took);
-    Ok(server)
-}
-
-/// Compares every order with the stored data. If `local` is true, reads the history from the log of
-/// the one node that the client uses.
-pub(crate) async fn check_all(
-    options: &Options,
-    client: &Client,
-    orders: &Arc<Vec<Done>>,
-    local: bool,
-) -> Result<Found, String> {
-    let mut found = Found::default();
-    let mut checkers = JoinSet::new();
-    for first in 0..options.clients as usize {
-        let client = client.clone();
-        let orders = orders.clone();
-        let step = options.clients as usize;
-        checkers.spawn(async move {
-            let mut actual = Vec::new();
-            for place in (first..orders.len()).step_by(step) {
-                actual.push((place, fetch_order(&client, &orders[place], local).await?));
-            }
-            Ok(actual)
-        });
-    }
-    for (place, actual) in all(checkers).await? {
-        let Done { expected, rejection, .. } = &orders[place];
-        found.compare(expected, &actual);
-        if let Some(rejection) = rejection {
-            found.refused(rejection);
-        }
-    }
-    Ok(found)
-}
-
-/// Fetches the stored state of an order.
-async fn fetch_order(client: &Client, done: &Done, local: bool) -> Result<Actual, String> {
-    let mut actual = Actual::default();
-    if done.expected.id.is_empty() {
-        // Placing the order was rejected, so there is nothing to fetch.
-        return Ok(actual);
-    }
-    let order = format!("/orders/{}", done.expected.id);
-    actual.order = get(client, &order).await?;
-    actual.history = history(client, &order, local).await?;
-    if let Some(number) = done.number {
-        let Step { method, body, .. } = &steps(number)[0];
-        let response = client.request(method, "/orders", Some(&key(number, 0)), body).await?;
-        actual.placed_again = Some(response.1);
-        if actual.order.is_some() {
-            // Placing the order again must not change its history. If the order was lost, this
-            // creates a new one.
-            actual.history = history(client, &order, local).await?;
-        }
-    }
-    Ok(actual)
-}
-
-pub(super) async fn history(
-    client: &Client,
-    order: &str,
-    local: bool,
-) -> Result<Vec<Value>, String> {
-    let page = get(client, &format!("{order}/history?local={local}")).await?;
+pub(super) async fn history(client: &Client, id: &str, local: bool) -> Result<Vec<Value>> {
+    let page = get(client, &format!("/orders/{id}/history?local={local}")).await?;
     Ok(page.and_then(|page| page["events"].as_array().cloned()).unwrap_or_default())
 }
 
-async fn get(client: &Client, path: &str) -> Result<Option<Value>, String> {
-    match client.request(&Method::GET, path, None, &Value::Null).await? {
-        (StatusCode::OK, body) => Ok(Some(body)),
-        (StatusCode::NOT_FOUND, _) => Ok(None),
-        (status, body) => Err(format!("GET {path}: {status}: {body}")),
-    }
-}
-
-/// Returns a fake order that looks acknowledged, for [`Plant::Lost`].
-pub(crate) fn never_placed(number: u32) -> Done {
-    let id = format!("{number:032x}");
-    let events = steps(number)[0].events.clone();
-    let expected = Expected { id, events, ..Expected::default() };
-    Done { number: None, expected, steps: 0, rejection: None }
+async fn get(client: &Client, path: &str) -> Result<Option<Value>> {
+    let reply = client.ask(&Method::GET, path, None, &Value::Null).await?;
+    (reply.status != StatusCode::NOT_FOUND).then(|| reply.success()).transpose()
 }

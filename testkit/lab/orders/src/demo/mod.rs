@@ -1,14 +1,14 @@
-//! `orders demo`: runs the service as a child process, sends it orders while killing it with
+//! `orders-lab demo`: runs the service as a child process, sends it orders while killing it with
 //! SIGKILL, and checks every acknowledged order over HTTP.
 //!
 //! | module | contents |
 //! |---|---|
 //! | [`plan`] | the requests for each order, and the events that they must produce |
 //! | [`check`] | comparison with what is found: lost, duplicated or different |
-//! | `client` | an HTTP client that retries with the same idempotency key until it gets a response |
-//! | `server` | the child process: start, kill and restart |
-//! | `load` | the load generator, the kills, and the final check |
-//! | `nodes` | the same for a cluster of several servers |
+//! | [`load`] | the load generator, and the final check |
+//! | `nodes` | the demo's servers, and what it waits for in them |
+//! | `crash` | the demo with one server |
+//! | `failover` | the same for a cluster |
 //! | `buyers` | the checkout workload that runs against the cluster meanwhile |
 //! | `cards` | the workload of card payments |
 //! | `keep` | servers that stay up under light load, for trying the dashboard |
@@ -25,11 +25,11 @@ pub mod audit;
 mod buyers;
 mod cards;
 pub mod check;
-mod client;
-mod cluster;
+mod crash;
 mod disaster;
+mod failover;
 mod keep;
-mod load;
+pub mod load;
 pub mod mock;
 mod nodes;
 pub mod payments;
@@ -37,16 +37,15 @@ pub mod plan;
 pub mod receiver;
 mod reporting;
 mod rolling;
-mod server;
 pub mod timeline;
 
-use std::{error::Error, path::PathBuf, process::ExitCode, time::Duration};
+use std::{path::PathBuf, process::ExitCode};
 
 use clap::{Args, ValueEnum};
 use duractor_admin::shutdown_signal;
 
 use self::load::Outcome;
-use crate::reporting::{Address, AddressParser};
+use crate::Result;
 
 /// The scale of the default load. With the full load, unoptimized nodes would miss their timeouts.
 const LOAD: u32 = if cfg!(debug_assertions) { 1 } else { 8 };
@@ -97,12 +96,12 @@ pub struct Options {
     key_file: Option<PathBuf>,
     /// Also keep the table orders_demo.orders in this PostgreSQL database, and check it. The
     /// schemas orders_demo and orders_demo_v1 are dropped first.
-    #[arg(long, value_name = "URL", value_parser = AddressParser)]
-    postgres: Option<Address>,
+    #[arg(long, value_name = "URL")]
+    postgres: Option<String>,
     /// Store all events and snapshots in this PostgreSQL database instead of on the nodes. The
     /// schema orders_demo_journal is dropped first. Requires three or more nodes.
-    #[arg(long, value_name = "URL", value_parser = AddressParser, conflicts_with_all = ["from", "disaster"])]
-    journal_url: Option<Address>,
+    #[arg(long, value_name = "URL", conflicts_with_all = ["from", "disaster"])]
+    journal_url: Option<String>,
     /// Inject a fault, to show that the check detects it.
     #[arg(long, value_name = "FAULT", hide = true)]
     plant: Option<Plant>,
@@ -110,7 +109,7 @@ pub struct Options {
 
 /// A fault that the check must detect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Plant {
+enum Plant {
     /// Expects an order that was never placed.
     Lost,
     /// Sends one request twice, with different idempotency keys.
@@ -121,21 +120,27 @@ pub(crate) enum Plant {
 
 /// Runs the demo and prints a report. Returns a failure exit code if anything is lost, duplicated
 /// or different.
-///
-/// # Errors
-///
-/// Returns an error if the server fails to start or stops responding, or if the demo is
-/// interrupted.
-pub async fn run(options: &Options) -> Result<ExitCode, Box<dyn Error>> {
-    if let Some(address) = &options.journal_url {
-        if options.nodes < 3 {
-            return Err("--journal-url needs --nodes 3 or more".into());
-        }
-        reporting::drop_schemas(address, nodes::JOURNAL_SCHEMA).await?;
+#[tokio::main]
+pub async fn start(options: &Options) -> Result<ExitCode> {
+    duractor_admin::init_logging();
+    if options.nodes < 3 && (options.rolling || options.disaster || options.journal_url.is_some()) {
+        return Err("--rolling, --disaster and --journal-url need --nodes 3 or more".into());
     }
+    tokio::select! {
+        biased;
+        // Dropping the run kills the servers and removes their directory.
+        () = shutdown_signal()? => {
+            println!("\nThe servers were stopped and their data removed.");
+            if options.keep { Ok(ExitCode::SUCCESS) } else { Err("interrupted".into()) }
+        }
+        code = run(options) => code,
+    }
+}
+
+async fn run(options: &Options) -> Result<ExitCode> {
     reporting::prepare(options).await?;
     if options.keep {
-        return keep::run(options).await;
+        return keep::run(options).await.map(|()| ExitCode::SUCCESS);
     }
     let fate = match (options.rolling, options.disaster) {
         (true, _) => "Each server is restarted",
@@ -143,22 +148,16 @@ pub async fn run(options: &Options) -> Result<ExitCode, Box<dyn Error>> {
         _ => "The server is killed",
     };
     println!("An HTTP order service with durable entities. {fate} under load.\n");
-    let work = async {
-        match options.nodes {
-            1 | 2 if options.rolling => Err("a rolling restart needs --nodes 3 or more".to_owned()),
-            1 | 2 if options.disaster => Err("the drill needs --nodes 3 or more".to_owned()),
-            1 => load::run(options).await,
-            2 => Err("two nodes are less available than one, because a quorum needs both; use 1, \
-                      or 3 or more"
-                .to_owned()),
-            _ => cluster::run(options).await,
+    let outcome = match options.nodes {
+        1 => crash::run(options).await?,
+        2 => {
+            return Err(
+                "two nodes are less available than one, because a quorum needs both; use 1, \
+                         or 3 or more"
+                    .into(),
+            );
         }
-    };
-    let outcome = tokio::select! {
-        biased;
-        outcome = work => outcome?,
-        // Dropping the work kills the child process and removes the directory.
-        () = shutdown_signal()? => return Err("interrupted; the server was stopped and its directory removed".into()),
+        _ => failover::run(options).await?,
     };
     report(&outcome, options);
     Ok(if outcome.found.is_clean() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -177,7 +176,8 @@ fn report(outcome: &Outcome, options: &Options) {
     };
     row("acknowledged", format!("{acknowledged}, at {rate:.0} per second (including {what})"));
     if !back.is_empty() {
-        row("recovery after a kill", format!("{} ms", list(back)));
+        let times = Vec::from_iter(back.iter().map(|time| time.as_millis().to_string()));
+        row("recovery after a kill", format!("{} ms", times.join(", ")));
     }
     row("orders checked", format!("{}, with {} events", found.orders, found.events));
     row("lost", found.lost.to_string());
@@ -196,9 +196,4 @@ fn report(outcome: &Outcome, options: &Options) {
     } else {
         println!("FAILED: the demo found the problems above.");
     }
-}
-
-fn list(times: &[Duration]) -> String {
-    let times: Vec<_> = times.iter().map(|time| time.as_millis().to_string()).collect();
-    times.join(", ")
 }

@@ -51,11 +51,7 @@ impl Ledger {
 }
 
 /// Starts the service. With `ignores_keys`, it charges repeated requests again.
-///
-/// # Errors
-///
-/// Returns an error if no port can be bound.
-pub async fn start(ignores_keys: bool) -> Result<Mock<Ledger>, String> {
+pub async fn start(ignores_keys: bool) -> crate::Result<Mock<Ledger>> {
     Mock::serve(Ledger { ignores_keys, ..Ledger::default() }, post(charge)).await
 }
 

@@ -9,10 +9,10 @@ use axum::{
     http::{HeaderMap, HeaderName, StatusCode},
     routing::post,
 };
+use orders::outbox::{LINEAGE, NUMBER, Notice, TOKEN};
 use parking_lot::Mutex;
 
 use super::{audit::Taken, mock::Mock};
-use crate::outbox::{LINEAGE, NUMBER, Notice, TOKEN};
 
 /// The receiver's state. A real receiver that must survive restarts would persist it atomically
 /// with its own work.
@@ -33,12 +33,7 @@ pub struct Inbox {
 
 impl Inbox {
     /// Accepts a notice unless it is a duplicate. Returns `false` if its mailer was superseded.
-    pub fn take(&mut self, notice: Taken) -> bool {
-        self.take_in(0, notice)
-    }
-
-    /// Like [`take`](Self::take), for a cluster that may have been restored.
-    pub fn take_in(&mut self, lineage: u64, notice: Taken) -> bool {
+    pub fn take(&mut self, lineage: u64, notice: Taken) -> bool {
         if notice.token < self.highest {
             self.stale += 1;
             return false;
@@ -63,7 +58,7 @@ impl Inbox {
     }
 }
 
-pub(super) async fn start() -> Result<Mock<Inbox>, String> {
+pub(super) async fn start() -> crate::Result<Mock<Inbox>> {
     Mock::serve(Inbox::default(), post(handle_notice)).await
 }
 
@@ -77,7 +72,7 @@ async fn handle_notice(
         return StatusCode::BAD_REQUEST;
     };
     let mut inbox = inbox.lock();
-    match inbox.take_in(number_of(LINEAGE).unwrap_or(0), Taken { number, token, order, text }) {
+    match inbox.take(number_of(LINEAGE).unwrap_or(0), Taken { number, token, order, text }) {
         true => StatusCode::NO_CONTENT,
         false => StatusCode::CONFLICT,
     }

@@ -1,9 +1,6 @@
 //! When each request was sent and acknowledged, and what a restore must therefore contain.
 
-use std::collections::BTreeMap;
-
-use duractor::{Env, Timestamp};
-use parking_lot::{Mutex, MutexGuard};
+use duractor::Timestamp;
 use serde_json::Value;
 
 use super::{check::bare, plan::steps};
@@ -15,36 +12,6 @@ pub struct Request {
     pub sent: Timestamp,
     /// When its response arrived, if it did.
     pub acknowledged: Option<Timestamp>,
-}
-
-/// The requests of all orders.
-pub(crate) struct Timeline {
-    env: Env,
-    orders: Mutex<BTreeMap<u32, Vec<Request>>>,
-}
-
-impl Timeline {
-    pub(super) fn new() -> Self {
-        Self { env: Env::production(), orders: Mutex::default() }
-    }
-
-    /// Locks and returns the requests, by order number.
-    pub(super) fn orders(&self) -> MutexGuard<'_, BTreeMap<u32, Vec<Request>>> {
-        self.orders.lock()
-    }
-
-    /// Records that an order's next request is about to be sent.
-    pub(super) fn send(&self, order: u32) {
-        let request = Request { sent: self.env.clock.now(), acknowledged: None };
-        self.orders().entry(order).or_default().push(request);
-    }
-
-    /// Records the response to an order's last request.
-    pub(super) fn acknowledge(&self, order: u32) {
-        if let Some(request) = self.orders().entry(order).or_default().last_mut() {
-            request.acknowledged = Some(self.env.clock.now());
-        }
-    }
 }
 
 /// Returns how many of an order's requests a history that was restored to `point` contains.

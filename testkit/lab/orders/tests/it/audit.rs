@@ -1,13 +1,9 @@
 //! Tests that the demo's audit and its receiver detect each fault, with no false positives.
 
-use orders::{
-    account::Account,
-    demo::{
-        audit::{Facts, Purchase, Taken},
-        receiver::Inbox,
-    },
-    depot::Depot,
-    invoices::Invoice,
+use orders::{account::Account, depot::Depot, invoices::Invoice};
+use orders_lab::demo::{
+    audit::{Facts, Purchase, Taken},
+    receiver::Inbox,
 };
 
 fn purchase(order: &str, ships: bool) -> Purchase {
@@ -90,23 +86,25 @@ fn each_fault_is_detected() {
 #[test]
 fn receiver_deduplicates_and_rejects_stale_mailers() {
     let mut inbox = Inbox::default();
-    assert!(inbox.take(notice(1, 3, "a", "shipped")));
+    assert!(inbox.take(0, notice(1, 3, "a", "shipped")));
     assert!(
-        inbox.take(notice(1, 3, "a", "shipped")),
+        inbox.take(0, notice(1, 3, "a", "shipped")),
         "a duplicate is acknowledged like the original"
     );
-    assert!(inbox.take(notice(2, 5, "b", "shipped")));
-    assert!(!inbox.take(notice(3, 4, "c", "shipped")));
-    assert!(inbox.take(notice(3, 5, "c", "shipped")));
+    assert!(inbox.take(0, notice(2, 5, "b", "shipped")));
+    assert!(!inbox.take(0, notice(3, 4, "c", "shipped")));
+    assert!(inbox.take(0, notice(3, 5, "c", "shipped")));
     assert_eq!((inbox.taken.len(), inbox.repeats, inbox.stale), (3, 1, 1));
 }
 
 #[test]
 fn receiver_recognizes_repeated_work_after_a_restore() {
     let mut inbox = Inbox::default();
-    assert!(inbox.take(notice(1, 3, "a", "shipped")) && inbox.take(notice(2, 3, "b", "shipped")));
+    assert!(
+        inbox.take(0, notice(1, 3, "a", "shipped")) && inbox.take(0, notice(2, 3, "b", "shipped"))
+    );
     for (number, order) in [(2, "c"), (3, "b"), (4, "c")] {
-        assert!(inbox.take_in(7, notice(number, 9, order, "shipped")));
+        assert!(inbox.take(7, notice(number, 9, order, "shipped")));
     }
     let orders: Vec<_> = inbox.taken.iter().map(|notice| &notice.order).collect();
     assert_eq!(orders, ["a", "b", "c", "c"], "a notice doubled within a lineage is for the audit");

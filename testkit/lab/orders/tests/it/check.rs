@@ -1,6 +1,6 @@
 //! Tests that the demo's check detects each fault, with no false positives.
 
-use orders::demo::check::{Actual, Expected, Found};
+use orders_lab::demo::check::{Actual, Expected, Found};
 
 use crate::prelude::*;
 

@@ -1,36 +1,29 @@
 //! Tests of the checkout saga, its compensations, and the mailer that sends its notices.
 
-use std::{
-    fmt::Debug,
-    sync::{
-        Mutex,
-        atomic::{AtomicU32, Ordering::SeqCst},
-    },
+use std::sync::{
+    Mutex,
+    atomic::{AtomicU32, Ordering::SeqCst},
 };
 
-use axum::http::{HeaderMap, Uri};
-use duractor::{Command, EntityRef, EventSourced, Outcome, codec::command::encode_reply, golden};
+use axum::http::HeaderMap;
+use duractor::{Command, EntityRef, EventSourced, Outcome, codec::command::encode_reply};
 use orders::{
-    Outside,
-    account::{Account, AccountEvent, Deposit, LookAt, Reserve},
+    account::{Account, Deposit, LookAt, Reserve},
     checkout::{
-        AfterDispatch, AfterPay, AfterReserve, AfterShip, AlreadyStarted, Checkout, CheckoutEvent,
-        LookAtCheckout, Stage, Start,
+        AfterDispatch, AfterPay, AfterReserve, AfterShip, AlreadyStarted, Checkout, LookAtCheckout,
+        Stage, Start,
     },
     depot::{DEPOT, Depot, DepotEvent, Depots, Dispatch, LookInto, Stock},
     domain::{Cancel, Line, Order, Pay, Read, Ship, Status},
-    kinds,
-    outbox::{CountNotices, NUMBER, Notice, OUTBOX, Oldest, Outbox, OutboxEvent, TOKEN, mail},
-    web,
+    outbox::{CountNotices, NUMBER, OUTBOX, Oldest, Outbox, TOKEN},
 };
 
 use crate::prelude::*;
 
-/// Timeout for every wait in these tests.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
-
+/// Starts a node without a mailer.
 async fn start(dir: &Path) -> Node {
-    kinds(Node::builder(dir)).start().await.unwrap()
+    let builder = Node::builder(dir).register(Orders).register(Checkouts).register(Accounts);
+    builder.register(Depots).register(Outbox).start().await.unwrap()
 }
 
 /// Places an order for `pieces` pieces of tea at 500 cents each.
@@ -46,16 +39,12 @@ async fn buy(node: &Node, id: &str, amount_cents: u64) -> Result<Checkout, Alrea
 }
 
 /// Polls `read` until its value is `wanted`, and returns that value.
-async fn until<T: Debug>(read: impl AsyncFn() -> T, wanted: impl Fn(&T) -> bool) -> T {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    loop {
-        let value = read().await;
-        if wanted(&value) {
-            return value;
-        }
-        assert!(Instant::now() < deadline, "the value is still {value:?}");
-        sleep(Duration::from_millis(5)).await;
-    }
+async fn until<T: std::fmt::Debug>(read: impl AsyncFn() -> T, wanted: impl Fn(&T) -> bool) -> T {
+    let check = async || match read().await {
+        value if wanted(&value) => Ok(value),
+        value => Err(value),
+    };
+    poll(PATIENCE, check).await.expect("the value changes in time")
 }
 
 async fn ended(node: &Node, id: &str) -> Checkout {
@@ -265,30 +254,6 @@ async fn step_with_undecodable_reply_is_compensated() {
     node.shutdown().await;
 }
 
-/// A node that is stopped between any two steps resumes the checkout. The demo covers kills.
-#[tokio::test]
-async fn checkout_resumes_after_restarts() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut node = start(dir.path()).await;
-    fund_and_stock(&node, 100_000, 100).await;
-    for n in 0..12 {
-        let id = format!("o{n}");
-        place(&node, &id, 1).await;
-        buy(&node, &id, 500).await.unwrap();
-        sleep(Duration::from_millis(n)).await;
-        // Like a crash, this leaves decided but unfinished steps to the next node.
-        node.shutdown().await;
-        node = start(dir.path()).await;
-    }
-    for n in 0..12 {
-        assert_eq!(ended(&node, &format!("o{n}")).await.stage, Stage::Shipped);
-    }
-    let Account { free_cents, spent_cents, orders_paid, .. } = account(&node).await;
-    assert_eq!((free_cents, spent_cents, orders_paid), (94_000, 6000, 12));
-    assert_eq!((depot(&node).await.parcels, depot(&node).await.stock["tea"]), (12, 88));
-    node.shutdown().await;
-}
-
 /// Waits until `notices` notices have been added to the outbox and it is empty.
 async fn emptied(node: &Node, notices: u64) {
     let outbox = node.entity::<Outbox>(OUTBOX).unwrap();
@@ -298,7 +263,7 @@ async fn emptied(node: &Node, notices: u64) {
 #[tokio::test]
 async fn outbox_is_emptied_without_a_receiver() {
     let dir = tempfile::tempdir().unwrap();
-    let node = Outside::default().add(Node::builder(dir.path()), 1).start().await.unwrap();
+    let (_, node) = start_app(dir.path(), &[]).await;
     for id in ["a", "b"] {
         buy(&node, id, 1).await.unwrap();
     }
@@ -321,13 +286,8 @@ async fn mailer_retries_until_acknowledged() {
         }
     };
     let (server, address) = serve(Router::new().route("/", post(handler))).await;
-    let uri: Uri = format!("http://{address}/").parse().unwrap();
-
     let dir = tempfile::tempdir().unwrap();
-    let pool = web::pool();
-    let node = kinds(Node::builder(dir.path()))
-        .singleton("mailer", move |mailer| mail(mailer, Some(uri.clone()), pool.clone()));
-    let node = node.start().await.unwrap();
+    let (_, node) = start_app(dir.path(), &[&format!("--notify=http://{address}/")]).await;
     for id in ["a", "b", "c"] {
         buy(&node, id, 1).await.unwrap();
     }
@@ -349,46 +309,4 @@ fn take_back_does_not_overflow_full_depot() {
     let (order, pieces) = ("o".to_owned(), vec![("tea".to_owned(), 1)]);
     Depots::apply(&mut depot, &DepotEvent::TakenBack { order, pieces });
     assert_eq!((depot.stock["tea"], depot.taken_back), (u64::MAX, 1));
-}
-
-/// Checks the stored bytes of every event. See `domain.rs` in these tests.
-#[test]
-fn stored_events_are_golden() {
-    let (order, sku) = (|| "o".to_owned(), || vec![("tea".to_owned(), 2)]);
-    golden(&[
-        (&[AccountEvent::Deposited { cents: 500 }], "deposited", 1, "f403"),
-        (&[AccountEvent::Reserved { order: order(), cents: 500 }], "reserved", 1, "f403016f"),
-        (&[AccountEvent::Captured { order: order() }], "captured", 1, "016f"),
-        (&[AccountEvent::Released { order: order() }], "released", 1, "016f"),
-    ]);
-    golden(&[
-        (&[DepotEvent::Stocked { sku: "tea".into(), pieces: 2 }], "stocked", 1, "0203746561"),
-        (
-            &[DepotEvent::Dispatched { order: order(), pieces: sku() }],
-            "dispatched",
-            1,
-            "016f010374656102",
-        ),
-        (
-            &[DepotEvent::TakenBack { order: order(), pieces: sku() }],
-            "taken-back",
-            1,
-            "016f010374656102",
-        ),
-    ]);
-    let notice = Notice { order: order(), text: "t".into() };
-    golden(&[
-        (&[OutboxEvent::Put { notice }], "put", 1, "016f0174"),
-        (&[OutboxEvent::Sent { to: 300 }], "sent", 1, "ac02"),
-    ]);
-    let started = CheckoutEvent::Started { account: "a".into(), amount_cents: 500 };
-    golden(&[
-        (&[started], "started", 1, "0161f403"),
-        (&[CheckoutEvent::Reserved], "reserved", 1, ""),
-        (&[CheckoutEvent::Paid { pieces: sku() }], "paid", 1, "010374656102"),
-        (&[CheckoutEvent::Dispatched { tracking: "p".into() }], "dispatched", 1, "0170"),
-        (&[CheckoutEvent::Shipped], "shipped", 1, ""),
-        (&[CheckoutEvent::Failed { why: "w".into() }], "failed", 1, "0177"),
-        (&[CheckoutEvent::Refused { why: "w".into() }], "refused", 1, "0177"),
-    ]);
 }

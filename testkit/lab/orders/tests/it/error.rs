@@ -2,7 +2,6 @@
 
 use axum::{http::header::RETRY_AFTER, response::IntoResponse};
 use duractor::{AskError, EntityId, codec::CodecError, storage::JournalError};
-use http_body_util::BodyExt;
 use orders::error::ApiError;
 
 use crate::prelude::*;
@@ -13,7 +12,7 @@ async fn check(error: impl Into<ApiError>, status: u16, code: &str) -> (String, 
     let retry = response.headers().get(RETRY_AFTER);
     let retry = retry.map(|seconds| seconds.to_str().unwrap().to_owned());
     assert_eq!(response.status(), status, "{code}");
-    let body = response.into_body().collect().await.unwrap().to_bytes();
+    let body = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
     let body: Value = serde_json::from_slice(&body).unwrap();
     assert_eq!(body["error"]["code"], code);
     (body["error"]["message"].as_str().unwrap().to_owned(), retry)

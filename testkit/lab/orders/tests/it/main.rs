@@ -6,8 +6,8 @@
 mod audit;
 mod check;
 mod checkout;
-mod cluster_routes;
 mod common;
+mod connections;
 mod demo;
 mod domain;
 mod error;
@@ -22,7 +22,7 @@ mod otlp;
 mod payment;
 mod prelude;
 mod released;
-mod schemas;
+mod serve;
 mod servers;
 mod site_chains;
 mod tenants;

@@ -1,11 +1,8 @@
 //! Following the manual's migration with real processes, its settings and its commands.
 
-use crate::{
-    prelude::*,
-    servers::{TOKEN, attempt, eventually, until},
-};
+use crate::prelude::*;
 
-const GUIDE: &str = include_str!("../../../../docs/operating/sites.md");
+const GUIDE: &str = include_str!("../../../../../docs/operating/sites.md");
 const SITES: [&str; 2] = ["east", "west"];
 const SOURCE: usize = 0;
 const TARGET: usize = 1;
@@ -16,34 +13,23 @@ fn quoted(text: &str) -> &str {
     text
 }
 
-struct Server {
-    site: usize,
-    /// The link, service and admin addresses.
-    addresses: Vec<SocketAddr>,
-    process: Option<Child>,
-}
-
 /// The source's nodes, and then the target's one node.
 struct Machines {
     servers: Vec<Server>,
+    source_nodes: usize,
     dir: TempDir,
 }
 
 impl Machines {
     /// Issues the certificates and writes the users file, as in the first step of adding a standby.
     async fn new(source_nodes: usize) -> Self {
-        let addresses = free_addresses(3 * (source_nodes + 1)).unwrap();
-        let server = |(at, addresses): (usize, &[SocketAddr])| Server {
-            site: at / source_nodes,
-            addresses: addresses.to_vec(),
-            process: None,
-        };
-        let servers = addresses.chunks(3).enumerate().map(server).collect();
-        let machines = Self { servers, dir: tempfile::tempdir().unwrap() };
+        let dir = tempfile::tempdir().unwrap();
+        let server = |node| server(dir.path(), &[&format!("--config=node-{node}.toml")], &[]);
+        let machines =
+            Self { servers: (0..=source_nodes).map(server).collect(), source_nodes, dir };
+        let host = machines.servers[0].admin.ip();
         machines.must("duractor certs ca --cluster east").await;
-        machines
-            .must(&format!("duractor certs admin-server localhost {}", addresses[0].ip()))
-            .await;
+        machines.must(&format!("duractor certs admin-server localhost {host}")).await;
         let issue = quoted("duractor certs admin-user sites --role admin --payloads");
         let printed = machines.must(issue).await;
         let entry = &printed[printed.find("[[user]]").unwrap()..];
@@ -51,20 +37,14 @@ impl Machines {
         machines
     }
 
-    fn of(&self, site: usize) -> impl Iterator<Item = &Server> {
-        self.servers.iter().filter(move |it| it.site == site)
+    fn of(&self, site: usize) -> &[Server] {
+        self.servers.chunks(self.source_nodes).nth(site).unwrap()
     }
 
     /// Runs a command line, and returns whether it succeeded, with its output.
     async fn run(&self, line: &str) -> (bool, String) {
-        let binary = Path::new(env!("CARGO_BIN_EXE_orders")).with_file_name("duractor");
-        let target = self.servers.last().unwrap().addresses[2].to_string();
-        let line = line.replace("west.example.org:9400", &target);
-        let mut command = Command::new(binary);
-        command.args(line.split(' ').skip(1)).env("DURACTOR_ADMIN_TOKEN", TOKEN);
-        let done = command.current_dir(&self.dir).output().await;
-        let done = done.expect("`cargo test --workspace` builds the `duractor` binary");
-        (done.status.success(), String::from_utf8([done.stdout, done.stderr].concat()).unwrap())
+        let line = line.replace("west.example.org:9400", &self.of(TARGET)[0].admin.to_string());
+        duractor(self.dir.path(), line.strip_prefix("duractor ").unwrap()).await
     }
 
     async fn must(&self, line: &str) -> String {
@@ -75,7 +55,7 @@ impl Machines {
 
     /// Adds the address of a node to a command line.
     fn at(&self, node: usize, line: &str) -> String {
-        format!("{line} --at https://{} --ca certs/ca.pem", self.servers[node].addresses[2])
+        format!("{line} --at https://{} --ca certs/ca.pem", self.servers[node].admin)
     }
 
     async fn until_says(&self, line: &str, text: &str) {
@@ -95,8 +75,10 @@ impl Machines {
     /// Returns the guide's `[site]` section for a site, with the nodes of these sites as its peers.
     fn settings(&self, site: usize, peers: &[usize]) -> String {
         let section = GUIDE.split("```toml").nth(1).unwrap().split("```").next().unwrap();
-        let peer = |it: &Server| format!("{}=https://{}", SITES[it.site], it.addresses[2]);
-        let peers: Vec<_> = peers.iter().flat_map(|site| self.of(*site)).map(peer).collect();
+        let urls = |&site: &usize| {
+            self.of(site).iter().map(move |it| format!("{}=https://{}", SITES[site], it.admin))
+        };
+        let peers: Vec<_> = peers.iter().flat_map(urls).collect();
         let line = |line: &str| match line.trim_start().starts_with("peers") {
             true => format!("peers = {peers:?}\n"),
             false => line.replace("east", SITES[site]) + "\n",
@@ -104,20 +86,16 @@ impl Machines {
         section.lines().map(line).collect()
     }
 
-    async fn stop(&mut self, node: usize) {
-        if let Some(mut running) = self.servers[node].process.take() {
-            process::signal(&running, "-TERM").await;
-            assert!(running.wait().await.unwrap().success());
-        }
+    /// Stops a node gracefully, and starts it with these site settings.
+    async fn restart(&mut self, node: usize, settings: &str) {
+        self.servers[node].terminate().await.unwrap();
+        self.start(node, settings);
     }
 
-    /// Starts or restarts a node with these site settings.
-    async fn start(&mut self, node: usize, settings: &str) {
-        self.stop(node).await;
-        let Server { site, addresses, .. } = &self.servers[node];
-        let (link, service, admin) = (addresses[0], addresses[1], addresses[2]);
-        let seeds: Vec<_> = self.of(*site).map(|it| it.addresses[0].to_string()).collect();
-        let (name, nodes, shards) = (SITES[*site], seeds.len(), 2 + site);
+    fn start(&mut self, node: usize, settings: &str) {
+        let (site, link) = (node / self.source_nodes, self.servers[node].link);
+        let seeds: Vec<_> = self.of(site).iter().map(|it| it.link.to_string()).collect();
+        let (name, nodes, shards) = (SITES[site], seeds.len(), 2 + site);
         let number = node % nodes + 1;
         let config = format!(
             r#"node = {{ number = {number}, data_dir = "data-{node}" }}
@@ -126,25 +104,19 @@ impl Machines {
             discovery.seeds = {seeds:?}
             timing.settle_ms = 200
             [admin]
-            listen = "{admin}"
             users_file = "users.toml"
             tls_cert = "certs/admin-server-localhost.pem"
             tls_key = "certs/admin-server-localhost.key"
             client_ca = "certs/ca.pem"
             {settings}"#
         );
-        let file = format!("node-{node}.toml");
-        fs::write(self.dir.path().join(&file), config).unwrap();
-        let mut command =
-            process::orders(&["serve", "--listen", &service.to_string(), "--config", &file]);
-        command.env("DURACTOR_ADMIN_TOKEN", TOKEN).current_dir(&self.dir).stdout(Stdio::null());
-        command.env("RUST_LOG", "error,openraft=off,ractor_cluster=off");
-        self.servers[node].process = Some(command.spawn().unwrap());
+        fs::write(self.dir.path().join(format!("node-{node}.toml")), config).unwrap();
+        self.servers[node].spawn().unwrap();
     }
 
     /// Deposits a cent once for each key. Returns the reply, if there is one.
     async fn try_deposit(&self, node: usize, key: &str) -> Option<Value> {
-        let url = format!("http://{}/accounts/ann/deposit", self.servers[node].addresses[1]);
+        let url = format!("http://{}/accounts/ann/deposit", self.servers[node].service);
         let body = json!({ "cents": 1 });
         Some(attempt(&Method::POST, &url, key, &body, Duration::from_secs(10)).await?.1)
     }
@@ -173,18 +145,18 @@ mod slow {
     async fn the_guide_can_be_followed_to_its_end() {
         let (mut all, target) = (Machines::new(3).await, 3);
         for node in 0..3 {
-            all.start(node, "").await;
+            all.start(node, "");
         }
         assert_eq!(all.deposit(0, "before").await, 1);
 
         let settings = all.settings(SOURCE, &[SOURCE, TARGET]);
         for node in 0..3 {
-            all.start(node, &settings).await;
+            all.restart(node, &settings).await;
             all.until_ready(node).await;
             assert_eq!(all.deposit(node, &format!("restart-{node}")).await, 2 + node as u64);
         }
         let follow = quoted(r#"site.follow = "east""#).strip_prefix("site.").unwrap();
-        all.start(target, &(all.settings(TARGET, &[SOURCE, TARGET]) + follow)).await;
+        all.start(target, &(all.settings(TARGET, &[SOURCE, TARGET]) + follow));
         let status = "duractor --at https://west.example.org:9400 --ca certs/ca.pem site status";
         all.until_says(quoted(status), "Other site east: primary").await;
         all.until_refers_to_primary(target).await;
@@ -197,10 +169,10 @@ mod slow {
         assert_eq!(all.deposit(target, "copied").await, 5);
         assert_eq!(all.deposit(target, "after").await, 6);
 
-        for server in &mut all.servers[..3] {
-            server.process.take().unwrap().kill().await.unwrap();
+        for server in all.of(SOURCE) {
+            server.kill().await.unwrap();
         }
-        all.start(target, &(all.settings(TARGET, &[TARGET]) + follow)).await;
+        all.restart(target, &(all.settings(TARGET, &[TARGET]) + follow)).await;
         all.until_ready(target).await;
         assert_eq!(all.deposit(target, "alone").await, 7);
         all.must(status).await;
@@ -211,23 +183,24 @@ mod slow {
     async fn a_target_that_starts_first_without_site_follow_does_not_replace_the_source() {
         for is_source_running in [true, false] {
             let mut all = Machines::new(1).await;
-            all.start(SOURCE, "").await;
+            all.start(SOURCE, "");
             assert_eq!(all.deposit(SOURCE, "1").await, 1);
             assert_eq!(all.deposit(SOURCE, "2").await, 2);
             if !is_source_running {
-                all.stop(SOURCE).await;
+                all.servers[SOURCE].terminate().await.unwrap();
             }
-            all.start(TARGET, &all.settings(TARGET, &[SOURCE, TARGET])).await;
+            all.start(TARGET, &all.settings(TARGET, &[SOURCE, TARGET]));
             let [ready, status] = ["duractor ready", "duractor site"].map(|it| all.at(TARGET, it));
             if is_source_running {
                 all.until_says(&status, "east runs without site.name").await;
                 all.until_says(&ready, "no confirmed role").await;
                 all.until_health(TARGET, "unavailable").await;
+                all.servers[SOURCE].terminate().await.unwrap();
             } else {
                 assert_eq!(all.deposit(TARGET, "stray").await, 1);
             }
 
-            all.start(SOURCE, &all.settings(SOURCE, &[SOURCE, TARGET])).await;
+            all.start(SOURCE, &all.settings(SOURCE, &[SOURCE, TARGET]));
             all.until_ready(SOURCE).await;
             assert_eq!(all.deposit(SOURCE, "3").await, 3);
             all.until_refers_to_primary(TARGET).await;

@@ -1,12 +1,9 @@
 //! Tests the export of traces from a real process to a mock collector.
 
-use axum::{body::Body, http::Request};
-use orders::connections::{ClientTls, client};
+use orders_lab::client::send;
 use tokio::sync::mpsc;
 
 use crate::prelude::*;
-
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone)]
 struct Span {
@@ -56,30 +53,30 @@ async fn one_trace_covers_request_command_and_delivery() {
     let (_, collector) = serve(Router::new().route("/v1/traces", post(collect))).await;
     let endpoint = format!("http://{collector}");
 
-    let dir = tempfile::tempdir().unwrap();
-    let mut server = process::orders(&["serve", "--listen=127.0.0.1:0", "--data"]);
-    server.arg(dir.path()).env_clear().stderr(Stdio::null());
-    // The log level must not affect the traces.
-    server.env("RUST_LOG", "warn");
-    server.envs([("OTEL_EXPORTER_OTLP_ENDPOINT", &*endpoint), ("OTEL_BSP_SCHEDULE_DELAY", "50")]);
-    let (mut server, url) = timeout(WAIT_TIMEOUT, process::launch(&mut server)).await.unwrap();
+    // The log level, which is `warn`, must not affect the traces.
+    let mut node = standalone(&[
+        ("OTEL_EXPORTER_OTLP_ENDPOINT", &endpoint),
+        ("OTEL_BSP_SCHEDULE_DELAY", "50"),
+    ]);
+    node[0].start().await.unwrap();
 
-    let request = Request::post(format!("{url}/orders/1/checkout"))
-        .header("content-type", "application/json")
-        .header("traceparent", format!("00-{}-{}-01", "a1".repeat(16), "b2".repeat(8)))
-        .body(Body::from(r#"{"account":"ada","amount_cents":5}"#));
-    let response = client(&ClientTls::default()).unwrap().request(request.unwrap());
-    assert_eq!(timeout(WAIT_TIMEOUT, response).await.unwrap().unwrap().status(), 202);
+    let (url, pool) =
+        (format!("http://{}/orders/1/checkout", node[0].service), orders::web::pool());
+    let headers = [("traceparent", &*format!("00-{}-{}-01", "a1".repeat(16), "b2".repeat(8)))];
+    let body = json!({ "account": "ada", "amount_cents": 5 });
+    assert_eq!(
+        send(&pool, &Method::POST, &url, &headers, &body, PATIENCE).await.unwrap().status,
+        202
+    );
 
     let (mut all, mut parent) = (Vec::<Span>::new(), vec![0xb2; 8]);
     for name in ["POST /orders/{id}/checkout", "checkout start", "account reserve"] {
         while all.iter().all(|span| span.name != name) {
-            let batch = timeout(WAIT_TIMEOUT, exported.recv()).await;
+            let batch = timeout(PATIENCE, exported.recv()).await;
             all.extend(batch.unwrap_or_else(|_| panic!("no span {name} in {all:?}")).unwrap());
         }
         let span = all.iter().find(|span| span.name == name).unwrap().clone();
         assert_eq!((span.trace, span.parent), (vec![0xa1; 16], parent), "{name} in {all:?}");
         parent = span.id;
     }
-    server.kill().await.unwrap();
 }

@@ -7,15 +7,15 @@ use duractor::{
     activity::{ActivityFailure, Finished},
 };
 use orders::{
-    demo::payments::{self, BAD_CARD, Ledger},
     domain::{Cancel, Line, Pay, PayByCard, Read, Refused, Status},
     payment::{self, Charge},
 };
+use orders_lab::demo::payments::{self, BAD_CARD, Ledger};
 
-use crate::{prelude::*, servers::until};
+use crate::prelude::*;
 
-async fn start(dir: &TempDir, service: Option<SocketAddr>) -> (Node, EntityRef<Orders>) {
-    let service = service.map(|address| format!("http://{address}/").parse().unwrap());
+async fn start(dir: &TempDir, service: Option<&str>) -> (Node, EntityRef<Orders>) {
+    let service = service.map(|url| url.parse().unwrap());
     let builder = payment::register(Node::builder(dir.path()).register(Orders), service);
     let node = builder.start().await.unwrap();
     let order = node.entity::<Orders>("o").unwrap();
@@ -53,7 +53,7 @@ async fn card_is_charged_once_after_a_decline_a_restart_and_a_lost_response() {
     assert_eq!(order.ask(Cancel { reason: "no".into() }).await.unwrap(), Err(busy));
     node.shutdown().await;
 
-    let (node, order) = start(&dir, Some(service.address)).await;
+    let (node, order) = start(&dir, Some(&service.url)).await;
     becomes(&order, Status::Open).await;
     assert_eq!(pay(&order, "valid", 500).await, Ok(Status::Paying));
     becomes(&order, Status::Paid).await;
@@ -78,7 +78,7 @@ async fn payment_with_unknown_outcome_cannot_be_repeated() {
 async fn audit_detects_a_service_that_ignores_keys() {
     let service = payments::start(true).await.unwrap();
     let dir = tempfile::tempdir().unwrap();
-    let (node, order) = start(&dir, Some(service.address)).await;
+    let (node, order) = start(&dir, Some(&service.url)).await;
     pay(&order, "valid", 500).await.unwrap();
     becomes(&order, Status::Paid).await;
     node.shutdown().await;

@@ -13,16 +13,20 @@ pub(crate) use futures_util::future::join_all;
 pub(crate) use orders::{
     account::Accounts,
     checkout::Checkouts,
-    demo::plan::steps,
     domain::{Orders, Place},
+};
+pub(crate) use orders_lab::{
+    cluster::{ADMIN_TOKEN, Cluster, Server},
+    demo::plan::steps,
+    process::{PATIENCE, Process, poll},
 };
 pub(crate) use serde_json::{Value, json};
 pub(crate) use tempfile::TempDir;
 pub(crate) use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::{TcpListener, TcpStream},
-    process::{Child, Command},
+    process::Command,
     time::{Instant, sleep, timeout},
 };
 
-pub(crate) use crate::common::{Reply, Service, code, process, serve};
+pub(crate) use crate::common::{servers::*, *};

@@ -1,7 +1,7 @@
 //! The disaster drill's comparison of a restored order with its requests.
 
 use duractor::Timestamp;
-use orders::demo::timeline::{Request, restored_requests};
+use orders_lab::demo::timeline::{Request, restored_requests};
 
 use crate::prelude::*;
 

@@ -1,8 +1,6 @@
 //! Trials on a single node: start a worker, kill it, verify its data directory.
 
-use std::process::Stdio;
-
-use tokio::{io::AsyncReadExt, process::Command, time::timeout};
+use tokio::process::Command;
 
 use crate::{
     cli::{Target, name},
@@ -12,9 +10,6 @@ use crate::{
     streams::Streams,
     trials::{Fixture, Results},
 };
-
-/// A worker that has printed nothing after this time is killed anyway.
-const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A data directory that is reused for several trials, and its expected contents.
 pub(crate) struct SingleNode {
@@ -40,7 +35,7 @@ impl Fixture for SingleNode {
         results: &mut Results,
     ) -> Result {
         let findings = &mut results.findings;
-        let printed = Line::read(&self.run_and_kill(args, run, rng).await?)?;
+        let printed = Line::read(self.run_and_kill(args, run, rng).await?.as_bytes())?;
         match args.target {
             Target::Journal => {
                 self.streams.printed(&printed, findings);
@@ -58,7 +53,7 @@ impl Fixture for SingleNode {
 
 impl SingleNode {
     /// Starts a worker, kills it at a random time, and returns its output.
-    async fn run_and_kill(&self, args: &Args, run: u32, rng: &mut Rng) -> Result<Vec<u8>> {
+    async fn run_and_kill(&self, args: &Args, run: u32, rng: &mut Rng) -> Result<String> {
         let mut worker = Command::new(std::env::current_exe()?);
         worker.arg("worker").arg(&self.dir).args(["--target", &name(args.target)]);
         worker.args(["--folder-seed", &self.seed.to_string()]);
@@ -68,27 +63,18 @@ impl SingleNode {
         }
         let part = rng.below(1_000_000) as f64 / 1e6;
         let delay = Duration::from_secs_f64(0.002 + 0.198 * part * part);
-        let mut worker =
-            worker.stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
-        let mut pipe = worker.stdout.take().ok_or("the worker has no stdout pipe")?;
-        let mut printed = Vec::new();
+        let worker = process::Process::watch(&mut worker)?;
         // One kill in four comes within 15 ms of the start, while the worker is still recovering.
         // The others wait for its first output, however busy the machine is.
         if part >= 0.25 {
-            let _ = timeout(START_TIMEOUT, pipe.read_buf(&mut printed)).await;
+            // A worker that stays silent is killed anyway.
+            let _ = worker.output.next("").await;
         }
-        let reading = pipe.read_to_end(&mut printed);
-        let kill = async {
-            sleep(delay).await;
-            // This fails if the worker has already exited, which the status check below reports.
-            let _ = worker.start_kill();
-        };
-        let ((), read) = tokio::join!(kill, reading);
-        read?;
-        let status = worker.wait().await?;
-        match std::os::unix::process::ExitStatusExt::signal(&status) {
-            Some(9) => Ok(printed),
-            _ => Err(format!("the worker exited on its own with {status}").into()),
+        sleep(delay).await;
+        worker.kill().await?;
+        match worker.fell().await? {
+            None => Ok(worker.output.all().await),
+            Some(status) => Err(format!("the worker exited on its own with {status}").into()),
         }
     }
 }

@@ -1,11 +1,14 @@
 //! An in-process server and a raw TCP client.
 
-pub(crate) mod process;
+pub(crate) mod servers;
 
 use std::future::pending;
 
+use clap::{Args, FromArgMatches};
+use duractor::config::Config;
 use duractor_sinks::embedded::ReadModel;
-use orders::{feed, http::router, invoices::Book, kinds, leader::who_leads, listing, shop};
+use futures_util::FutureExt;
+use orders::App;
 use tokio::task::JoinHandle;
 
 use crate::prelude::*;
@@ -24,6 +27,15 @@ pub(crate) struct Reply {
     head: String,
 }
 
+/// Starts the node of `orders serve` in this process, with these flags.
+pub(crate) async fn start_app(dir: &Path, flags: &[&str]) -> (App, Node) {
+    let command = App::augment_args(clap::Command::new("orders").no_binary_name(true));
+    let mut app = App::from_arg_matches(&command.get_matches_from(flags)).unwrap();
+    app.list = ReadModel::new().build_timeout(Duration::from_secs(30));
+    let node = app.register(Node::builder(dir), &Config::default()).unwrap().start().await;
+    (app, node.unwrap())
+}
+
 impl Service {
     pub(crate) async fn start() -> Self {
         Self::open(tempfile::tempdir().unwrap()).await
@@ -40,19 +52,14 @@ impl Service {
     }
 
     async fn open(dir: TempDir) -> Self {
-        let node = kinds(Node::builder(dir.path())).leader_handler(who_leads(1));
-        let model = ReadModel::new().build_timeout(Duration::from_secs(30));
-        let node = listing::register(node, &model).start().await.unwrap();
-        let book = Book::new(dir.path().join("invoices.txt"));
-        let more =
-            shop::routes(node.clone(), Some(book)).merge(listing::routes(node.clone(), model));
-        let app = router(node.clone(), more.merge(feed::routes(node.clone(), pending())));
-        let (server, address) = serve(app).await;
+        let book = dir.path().join("invoices.txt");
+        let (app, node) = start_app(dir.path(), &["--invoices", book.to_str().unwrap()]).await;
+        let (server, address) = serve(app.routes(&node, pending().boxed().shared()).unwrap()).await;
         Self { node, dir, address, server }
     }
 
     pub(crate) async fn get(&self, path: &str) -> Reply {
-        self.raw(&format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n")).await
+        self.send("GET", path, None, "").await
     }
 
     pub(crate) async fn post(&self, path: &str, key: Option<&str>, body: Value) -> Reply {

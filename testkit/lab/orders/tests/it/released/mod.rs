@@ -5,19 +5,12 @@
 
 pub(crate) mod settings;
 
-use std::{collections::BTreeMap, fs, path::Path, process::Stdio};
+use std::collections::BTreeMap;
 
-use axum::http::{Method, Request, StatusCode};
+use axum::http::Request;
 use flate2::read::GzDecoder;
-use orders::web;
-use serde_json::Value;
-use tempfile::TempDir;
-use tokio::{
-    io::{AsyncBufReadExt, BufReader},
-    process::{Child, Command},
-};
 
-use crate::servers::{PATIENCE, TOKEN, eventually, request, until};
+use crate::prelude::*;
 
 pub(crate) const OF_9D77486B: &[u8] = include_bytes!("9d77486b.tar.gz");
 pub(crate) const OF_8E684BAF: &[u8] = include_bytes!("8e684baf.tar.gz");
@@ -42,14 +35,16 @@ fn contains(now: &Value, then: &Value) -> bool {
 }
 
 /// Compares the service's answers with those in a file of the archive.
-pub(crate) async fn assert_same_answers(service: &str, file: &Path) {
+pub(crate) async fn assert_same_answers(server: &Server, file: &Path) {
     let answers: BTreeMap<String, Value> =
         serde_json::from_slice(&fs::read(file).unwrap()).unwrap();
     assert!(answers.len() > 10);
     for (path, then) in answers {
         // The list of orders is eventually consistent.
         let is_same = async || {
-            let (_, now) = request(Method::GET, &format!("{service}{path}"), &Value::Null).await?;
+            let (_, now) =
+                request(Method::GET, &format!("http://{}{path}", server.service), &Value::Null)
+                    .await?;
             assert!(path == "/orders" || contains(&now, &then), "{path}: {now} was {then}");
             contains(&now, &then).then_some(())
         };
@@ -57,52 +52,20 @@ pub(crate) async fn assert_same_answers(service: &str, file: &Path) {
     }
 }
 
-/// A node in a process of its own.
-struct Running {
-    process: Child,
-    service: String,
-    admin: String,
+/// Starts a standalone node on a directory of an unpacked archive.
+async fn open(root: &TempDir, data: &str, variables: &[(&str, &str)]) -> Server {
+    let mut node = server(root.path(), &["--data", data], variables);
+    node.start().await.unwrap();
+    node
 }
 
-impl Running {
-    async fn standalone(root: &Path, data: &str, variables: &[(&str, &str)]) -> Self {
-        Self::start(root, &["--data", data], variables).await
-    }
-
-    async fn start(root: &Path, arguments: &[&str], variables: &[(&str, &str)]) -> Self {
-        let mut process = Command::new(env!("CARGO_BIN_EXE_orders"))
-            .args(["serve", "--listen=127.0.0.1:0", "--admin=127.0.0.1:0"])
-            .args(arguments)
-            .envs([("DURACTOR_ADMIN_TOKEN", TOKEN), ("RUST_LOG", "warn")])
-            .envs(variables.iter().copied())
-            .current_dir(root)
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .kill_on_drop(true)
-            .spawn()
-            .unwrap();
-        let mut lines = BufReader::new(process.stdout.take().unwrap()).lines();
-        let mut url =
-            async || Some(lines.next_line().await.unwrap()?.rsplit_once(' ')?.1.to_owned());
-        match (url().await, url().await) {
-            (Some(service), Some(admin)) => Self { process, service, admin },
-            _ => panic!("the node did not start: {:?}", process.wait_with_output().await),
-        }
-    }
-
-    /// Kills the node, and returns its log.
-    async fn kill(mut self) -> String {
-        self.process.start_kill().unwrap();
-        String::from_utf8(self.process.wait_with_output().await.unwrap().stderr).unwrap()
-    }
-
-    /// Compares the answers, and checks that no file was replaced because it was unreadable.
-    async fn assert_matches(self, answers: &Path) {
-        assert_same_answers(&self.service, answers).await;
-        let log = self.kill().await;
-        let warnings = ["duractor_sinks", "duractor_snapshot", "TIER file"];
-        assert!(!warnings.iter().any(|it| log.contains(it)), "{log}");
-    }
+/// Compares the answers, and checks that no file was replaced because it was unreadable.
+async fn assert_matches(node: Server, answers: &str) {
+    assert_same_answers(&node, &node.cwd.join(answers)).await;
+    node.kill().await.unwrap();
+    let log = node.log.all().await;
+    let warnings = ["duractor_sinks", "duractor_snapshot", "TIER file"];
+    assert!(!warnings.iter().any(|it| log.contains(it)), "{log}");
 }
 
 const KEY: (&str, &str) = ("DURACTOR_ENCRYPTION_KEY_FILE", "key");
@@ -112,8 +75,8 @@ const KEY: (&str, &str) = ("DURACTOR_ENCRYPTION_KEY_FILE", "key");
 async fn data_directories_open() {
     let root = unpack(OF_9D77486B);
     for (name, variables) in [("plain", &[][..]), ("compressed", &[]), ("encrypted", &[KEY])] {
-        let node = Running::standalone(root.path(), name, variables).await;
-        node.assert_matches(&root.path().join(format!("{name}.json"))).await;
+        let node = open(&root, name, variables).await;
+        assert_matches(node, &format!("{name}.json")).await;
     }
 }
 
@@ -123,8 +86,8 @@ async fn encrypted_backup_restores() {
     let url = format!("file://{}/backup", root.path().display());
     let restore = ("DURACTOR_BACKUP_RESTORE_IF_EMPTY", "true");
     let variables = [KEY, ("DURACTOR_BACKUP_URL", &url), restore];
-    let node = Running::standalone(root.path(), "restored", &variables).await;
-    node.assert_matches(&root.path().join("encrypted.json")).await;
+    let node = open(&root, "restored", &variables).await;
+    assert_matches(node, "encrypted.json").await;
 }
 
 #[tokio::test]
@@ -136,8 +99,8 @@ async fn tiered_log_opens() {
         assert_eq!(fs::read(root.path().join("tiered/log/TIER")).unwrap()[0], version);
         let url = format!("file://{}/tier", root.path().display());
         let variables = [key, &[("DURACTOR_TIER_URL", &url)]].concat();
-        let node = Running::standalone(root.path(), "tiered", &variables).await;
-        node.assert_matches(&root.path().join("tiered.json")).await;
+        let node = open(&root, "tiered", &variables).await;
+        assert_matches(node, "tiered.json").await;
     }
 }
 
@@ -162,16 +125,15 @@ async fn copied_directory_continues_its_backups_only_after_a_take_over() {
     let tier = format!("file://{}/tier", root.path().display());
     let backup = redundant_backup_url(root.path());
     let variables = [("DURACTOR_TIER_URL", tier.as_str()), ("DURACTOR_BACKUP_URL", &backup)];
-    let node = Running::standalone(root.path(), "tiered", &variables).await;
-    let url = format!("{}/api/v1/backup", node.admin);
-    let status = async || request(Method::GET, &url, &Value::Null).await.unwrap().1;
+    let node = open(&root, "tiered", &variables).await;
+    let status = async || node.get("/api/v1/backup").await;
     let refusal = async || Some(status().await.to_string()).filter(|it| it.contains("take-over"));
     let refusal = eventually("the backups are refused", refusal).await;
     assert!(refusal.contains("this cluster runs from a copy"), "{refusal}");
 
-    request(Method::POST, &format!("{url}/take-over"), &Value::Null).await.unwrap();
+    node.ask(Method::POST, "/api/v1/backup/take-over", &Value::Null).await.unwrap();
     until("the backups continue", async || status().await["active"] == true).await;
-    node.assert_matches(&root.path().join("tiered.json")).await;
+    assert_matches(node, "tiered.json").await;
 }
 
 /// The first of the three locations has data, which must then be computed from the parity.
@@ -183,20 +145,22 @@ async fn redundant_backup_restores_without_one_location() {
         let url = redundant_backup_url(root.path());
         let restore = ("DURACTOR_BACKUP_RESTORE_IF_EMPTY", "true");
         let variables = [key, &[("DURACTOR_BACKUP_URL", &url), restore]].concat();
-        let node = Running::standalone(root.path(), "restored", &variables).await;
-        node.assert_matches(&root.path().join("tiered.json")).await;
+        let node = open(&root, "restored", &variables).await;
+        assert_matches(node, "tiered.json").await;
     }
 }
 
 #[tokio::test]
 async fn export_imports() {
     let root = unpack(OF_9D77486B);
-    let node = Running::standalone(root.path(), "imported", &[]).await;
-    let import = Request::post(format!("{}/api/v1/import", node.admin))
+    let node = open(&root, "imported", &[]).await;
+    let import = Request::post(format!("http://{}/api/v1/import", node.admin))
         .header("authorization", format!("Bearer {TOKEN}"))
         .body(fs::read(root.path().join("export.jsonl")).unwrap().into())
         .unwrap();
-    let (status, body) = web::exchange_within(PATIENCE, &web::pool(), import).await.unwrap();
+    let response = orders::web::pool().request(import).await.unwrap();
+    let status = response.status();
+    let body = axum::body::to_bytes(axum::body::Body::new(response.into_body()), usize::MAX).await;
     assert_eq!(status, StatusCode::OK, "{body:?}");
-    node.assert_matches(&root.path().join("plain.json")).await;
+    assert_matches(node, "plain.json").await;
 }

@@ -8,11 +8,7 @@ use duractor::{
 };
 use futures_util::{StreamExt, stream};
 
-use super::Running;
-use crate::{
-    prelude::*,
-    servers::{request, until},
-};
+use crate::prelude::*;
 
 /// A section of `settings.txt`.
 pub(crate) struct Documented {
@@ -68,23 +64,19 @@ impl Documented {
         let silent_url = format!("https://{}", silent.local_addr().unwrap());
         let places = Places { root: root.path(), ca, links, silent_url, database };
 
-        let start = async |number| {
-            let local = self.local_variables(&places, number);
-            let local = local.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-            let variables: Vec<_> = self.variables.iter().copied().chain(local).collect();
-            let arguments = match config.bootstrap_expect > 0 || self.needs_database() {
-                true => &["--config=node.toml"][..],
-                false => &["--config=node.toml", "--bootstrap"],
-            };
-            Running::start(root.path(), arguments, &variables).await
+        let start = |number| {
+            let mut node = server(root.path(), &["--config=node.toml"], &self.variables);
+            node.env.extend(self.local_variables(&places, number));
+            if config.bootstrap_expect == 0 && !self.needs_database() {
+                node.args.push("--bootstrap".into());
+            }
+            node.spawn().unwrap();
+            node
         };
-        let nodes = join_all((1..=places.links.len()).map(start)).await;
-        for node in &nodes {
-            let url = format!("{}/readyz", node.admin);
-            let probe = async || request(Method::GET, &url, &Value::Null).await.map(|it| it.0);
-            until(self.source, async || probe().await == Some(StatusCode::OK)).await;
+        for node in &Vec::from_iter((1..=places.links.len()).map(start)) {
+            node.output.next("listening on").await.expect(self.source);
+            until_ready(node).await;
         }
-        join_all(nodes.into_iter().map(Running::kill)).await;
     }
 
     /// Returns the variables that move a node to this machine.

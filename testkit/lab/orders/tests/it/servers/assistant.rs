@@ -2,7 +2,7 @@
 
 use futures_util::future::select_all;
 
-use super::{PATIENCE, dashboard::Browser};
+use super::dashboard::Browser;
 use crate::prelude::*;
 
 /// Records every text that the page shows as the live answer.
@@ -14,27 +14,20 @@ const RECORD: &str = "(window.seen = [], new MutationObserver(() => seen.push(li
 async fn answer_starts_over_when_its_node_is_killed() {
     let (dir, addresses) = (tempfile::tempdir().unwrap(), free_addresses(6).unwrap());
     let start = |at: usize| {
-        let mut command =
-            Command::new(Path::new(env!("CARGO_BIN_EXE_orders")).with_file_name("assistant"));
-        command
-            .env("LISTEN", addresses[3 + at].to_string())
-            .arg("--node-data-dir")
-            .arg(dir.path().join(at.to_string()));
-        command
-            .args([format!("--node-number={}", at + 1), format!("--net-listen={}", addresses[at])]);
-        command.args([format!(
-            "--discovery-seeds={},{},{}",
-            addresses[0], addresses[1], addresses[2]
-        )]);
+        let mut command = sibling("assistant");
+        command.env("LISTEN", addresses[3 + at].to_string()).args([
+            format!("--node-data-dir={}/{at}", dir.path().display()),
+            format!("--node-number={}", at + 1),
+            format!("--net-listen={}", addresses[at]),
+            format!("--discovery-seeds={},{},{}", addresses[0], addresses[1], addresses[2]),
+        ]);
         // The founders wait for each other, so every shard has three replicas from the start.
-        command.args(["--net-insecure=true", "--cluster-bootstrap-expect=3"]);
-        let child = command.stdout(Stdio::piped()).kill_on_drop(true).spawn();
-        child.expect("`cargo test --workspace` builds the example")
+        Process::watch(command.args(["--net-insecure=true", "--cluster-bootstrap-expect=3"]))
+            .unwrap()
     };
-    let mut nodes = [0, 1, 2].map(start);
-    let mut outputs = nodes.each_mut().map(|it| BufReader::new(it.stdout.take().unwrap()).lines());
-    for output in &mut outputs {
-        timeout(PATIENCE, output.next_line()).await.unwrap().unwrap().unwrap();
+    let nodes = [0, 1, 2].map(start);
+    for node in &nodes {
+        node.output.next("").await.unwrap();
     }
     let browser = Browser::start().await;
     let open = async |at: usize| {
@@ -49,8 +42,9 @@ async fn answer_starts_over_when_its_node_is_killed() {
     let question = format!("<b>{}", Vec::from_iter((1..=60).map(|it| it.to_string())).join(" "));
     browser.touch("input", Some(&format!("{question}\u{e007}"))).await;
     browser.shows("15 cents left").await;
-    let answering = select_all(outputs.iter_mut().map(|it| Box::pin(it.next_line())));
-    let owner = timeout(PATIENCE, answering).await.unwrap().1;
+    let (answering, owner, _) =
+        select_all(nodes.iter().map(|it| Box::pin(it.output.next("")))).await;
+    answering.unwrap();
 
     // This page joins late, on a node that survives.
     open((owner + 1) % 3).await;

@@ -1,12 +1,7 @@
 //! The service with its journal in PostgreSQL, while nodes and the database fail.
 
-use super::{Cluster, attempt, eventually, postgres_server::PostgresServer, request};
-use crate::prelude::*;
-
-fn demo(url: &str, more: &[&str]) -> Command {
-    let demo = ["demo", "--nodes", "3", "--clients", "8", "--journal-url", url];
-    process::orders(&[&demo, more].concat())
-}
+use super::postgres_server::PostgresServer;
+use crate::{demo::passes, prelude::*};
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/servers installs it"]
@@ -14,13 +9,12 @@ async fn demo_survives_killed_nodes_and_the_promotion_of_a_standby() {
     let mut primary = PostgresServer::start().await;
     let standby = primary.synchronous_standby().await;
     let url = primary.url_at(format!("{},{}", standby.address, primary.address));
-    let mut demo = demo(&url, &["--orders", "300", "--kills", "2", "--postgres"]);
+    let dir = tempfile::tempdir().unwrap();
+    let mut demo = demo(&dir, "--nodes 3 --clients 8 --orders 300 --kills 2 --journal-url");
     // The reporting table shows that a projection continues too.
-    let mut demo = demo.arg(format!("{url}?target_session_attrs=read-write")).spawn().unwrap();
-    let (mut output, mut report) = (BufReader::new(demo.stdout.take().unwrap()), String::new());
-    while !report.contains("SIGKILL of node") {
-        assert_ne!(output.read_line(&mut report).await.unwrap(), 0, "{report}");
-    }
+    demo.arg(&url).arg(format!("--postgres={url}?target_session_attrs=read-write"));
+    let demo = Process::watch(&mut demo).unwrap();
+    demo.output.next("SIGKILL of node").await.unwrap();
     primary.kill();
     let client = standby.client().await;
     let events = async || -> i64 {
@@ -29,9 +23,8 @@ async fn demo_survives_killed_nodes_and_the_promotion_of_a_standby() {
     };
     let before = events().await;
     client.batch_execute("SELECT pg_promote()").await.unwrap();
-    output.read_to_string(&mut report).await.unwrap();
-    println!("{report}");
-    assert!(demo.wait().await.unwrap().success() && report.contains("matches 300 of 300 orders"));
+    let (status, report) = (demo.ended(4 * PATIENCE).await.unwrap(), demo.output.all().await);
+    assert!(status.success() && report.contains("matches 300 of 300 orders"), "{report}");
     assert!(0 < before && before < events().await, "the database must fail during the load");
 }
 
@@ -39,63 +32,55 @@ async fn demo_survives_killed_nodes_and_the_promotion_of_a_standby() {
 #[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn no_request_fails_in_a_rolling_restart() {
     let database = PostgresServer::start().await;
-    let output = demo(&database.url(), &["--rolling", "--orders", "80"]).output().await.unwrap();
-    assert!(output.status.success(), "{output:?}");
+    passes(&format!(
+        "--nodes 3 --clients 8 --rolling --orders 80 --journal-url {}",
+        database.url()
+    ))
+    .await;
 }
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn a_node_with_a_wrong_schema_does_not_restore_beside_its_cluster() {
     let (database, backups) = (PostgresServer::start().await, tempfile::tempdir().unwrap());
-    let mut cluster = Cluster::start(2, &[("DURACTOR_JOURNAL_URL", &database.url())]).await;
-    cluster.processes[1].kill().await.unwrap();
-    let node = cluster.commands[1]
-        .env("DURACTOR_JOURNAL_SCHEMA", "mistyped")
-        .env("DURACTOR_BACKUP_URL", format!("file://{}", backups.path().display()))
-        .env("DURACTOR_BACKUP_RESTORE_IF_EMPTY", "true");
-    let ended = timeout(super::PATIENCE, node.output()).await.unwrap().unwrap();
-    let error = String::from_utf8_lossy(&ended.stderr);
+    let mut cluster = started(members(2, &[("DURACTOR_JOURNAL_URL", &database.url())])).await;
+    cluster[1].kill().await.unwrap();
+    let node = cluster[1].set(&[
+        ("DURACTOR_JOURNAL_SCHEMA", "mistyped"),
+        ("DURACTOR_BACKUP_URL", &format!("file://{}", backups.path().display())),
+        ("DURACTOR_BACKUP_RESTORE_IF_EMPTY", "true"),
+    ]);
+    let error = node.refusal().await.unwrap();
     assert!(error.contains("\"mistyped\" has no cluster, but node 1"), "{error}");
-}
-
-/// Sends a request to node 1 until it succeeds.
-async fn post(cluster: &Cluster, path: &str, key: &str, body: &Value) -> Value {
-    let url = format!("http://{}{path}", cluster.service[0]);
-    let send = async || {
-        let (status, reply) =
-            attempt(&Method::POST, &url, key, body, Duration::from_secs(2)).await?;
-        status.is_success().then_some(reply)
-    };
-    eventually(&format!("POST {path} succeeds"), send).await
 }
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn a_node_paused_beyond_its_lease_serves_nothing_stale() {
     let database = PostgresServer::start().await;
-    let cluster = Cluster::start(3, &[("DURACTOR_JOURNAL_URL", &database.url())]).await;
+    let cluster = started(members(3, &[("DURACTOR_JOURNAL_URL", &database.url())])).await;
     let is_balanced = async || {
-        let (_, status) = cluster.ask_admin(Method::GET, "/api/v1/cluster/status").await?;
+        let status = cluster[0].get(STATUS).await;
         status["nodes"].as_array()?.iter().all(|node| node["leads"] == 2).then_some(())
     };
     eventually("each node owns two shards", is_balanced).await;
     let line = json!({ "sku": "tea", "quantity": 1, "unit_cents": 100 });
-    let mut orders = Vec::new();
+    let (mut client, mut orders) = (cluster[0].client(), Vec::new());
+    client.attempt_timeout = Duration::from_secs(2);
     for n in 0..24 {
-        let order = json!({ "customer": "ann", "lines": [line] });
-        let order = post(&cluster, "/orders", &n.to_string(), &order).await;
+        let order = client.post("/orders", &n.to_string(), &order_of("ann")).await.unwrap();
         orders.push(format!("/orders/{}", order["id"].as_str().unwrap()));
     }
 
-    cluster.signal(2, "-STOP").await;
+    cluster[2].freeze().unwrap();
     let mut waiting = Vec::new();
     for order in &orders {
-        post(&cluster, &format!("{order}/lines"), "second", &line).await;
+        client.post(&format!("{order}/lines"), "second", &line).await.unwrap();
         // The paused node finds these when it resumes. The payment matches only its stale total.
         for (start, body) in
             [(format!("GET {order}"), ""), (format!("POST {order}/pay"), r#"{"amount_cents":100}"#)]
         {
-            let mut stream = TcpStream::connect(cluster.service[2]).await.unwrap();
+            let mut stream = TcpStream::connect(cluster[2].service).await.unwrap();
             let headers =
                 format!("content-type: application/json\r\ncontent-length: {}", body.len());
             let text =
@@ -107,7 +92,7 @@ async fn a_node_paused_beyond_its_lease_serves_nothing_stale() {
             });
         }
     }
-    cluster.signal(2, "-CONT").await;
+    cluster[2].thaw().unwrap();
     let mut served = join_all(waiting).await;
     served.retain(|response| response.contains(" 200 OK"));
     assert!(
@@ -117,8 +102,7 @@ async fn a_node_paused_beyond_its_lease_serves_nothing_stale() {
 
     eventually("the node gets shards again", is_balanced).await;
     for order in &orders {
-        let url = format!("http://{}{order}/history", cluster.service[2]);
-        let (status, history) = request(Method::GET, &url, &Value::Null).await.unwrap();
-        assert_eq!((status, history["events"].as_array().unwrap().len()), (StatusCode::OK, 3));
+        let history: Value = cluster[2].client().get(&format!("{order}/history")).await.unwrap();
+        assert_eq!(history["events"].as_array().unwrap().len(), 3);
     }
 }

@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 
 use futures_util::future::join;
 
-use super::{Cluster, TOKEN, attempt, eventually, postgres_server::PostgresServer, request, until};
+use super::postgres_server::PostgresServer;
 use crate::prelude::*;
 
 const CUSTOMERS: usize = 4;
@@ -23,7 +23,7 @@ impl Shop {
         let send = async || {
             let at = self.current.get();
             let method = if body.is_null() { Method::GET } else { Method::POST };
-            let url = format!("http://{}{path}", self.clusters[at].service[0]);
+            let url = format!("http://{}{path}", self.clusters[at][0].service);
             let (status, reply) =
                 attempt(&method, &url, key, &body, Duration::from_secs(10)).await?;
             assert!(!status.is_client_error(), "{path}: {reply}");
@@ -42,42 +42,29 @@ impl Shop {
     async fn migrate(&self, to: usize) {
         let cluster = &self.clusters[to];
         let is_verified = async || {
-            let (_, status) = cluster.ask_admin(Method::POST, "/api/v1/site/verification").await?;
+            let status = cluster[0]
+                .ask(Method::POST, "/api/v1/site/verification", &Value::Null)
+                .await
+                .ok()?;
             assert!(status["verification"]["mismatch"].is_null(), "{status}");
             (status["verification"]["complete"] == true).then_some(())
         };
         eventually("the copy is verified", is_verified).await;
         self.replies.set((Instant::now(), Duration::ZERO));
-        let url = format!("http://{}/api/v1/site/switchover", cluster.admin[0]);
-        let switch = async || {
-            let (status, reply) = request(Method::POST, &url, &json!({ "verified": true })).await?;
-            println!("{reply}");
-            status.is_success().then_some(())
-        };
-        eventually("the switch succeeds", switch).await;
+        let body = json!({ "verified": true });
+        let switch = async || cluster[0].ask(Method::POST, "/api/v1/site/switchover", &body).await;
+        poll(PATIENCE, switch).await.expect("the switch succeeds");
     }
 }
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/servers installs it"]
 async fn migrating_to_postgres_and_back_loses_and_doubles_nothing() {
-    let (database, ports) = (PostgresServer::start().await, free_addresses(21).unwrap());
-    let (old, sql, new, url) = (&ports[..9], &ports[9..18], &ports[18..], database.url());
-    let peers = format!("old=http://{},sql=http://{},new=http://{}", old[8], sql[8], new[2]);
-    let mut clusters = Vec::new();
-    for (ports, name, follow, shards, url) in
-        [(old, "old", "", "6", ""), (sql, "sql", "old", "4", &*url), (new, "new", "sql", "3", "")]
-    {
-        let variables = [
-            ("DURACTOR_SITE_NAME", name),
-            ("DURACTOR_SITE_FOLLOW", follow),
-            ("DURACTOR_SITE_PEERS", &peers),
-            ("DURACTOR_SITE_TOKEN", TOKEN),
-            ("DURACTOR_CLUSTER_SHARDS", shards),
-            ("DURACTOR_JOURNAL_URL", url),
-        ];
-        clusters.push(Cluster::start_at(ports, &variables, &[]).await);
-    }
+    let (database, shards) = (PostgresServer::start().await, "DURACTOR_CLUSTER_SHARDS");
+    let (mut old, mut new) = (members(3, &[]), members(1, &[(shards, "3")]));
+    let mut sql = members(3, &[(shards, "4"), ("DURACTOR_JOURNAL_URL", &database.url())]);
+    connect_sites([(&mut old, "old", ""), (&mut sql, "sql", "old"), (&mut new, "new", "sql")]);
+    let clusters = vec![started(old).await, started(sql).await, started(new).await];
     let replies = Cell::new((Instant::now(), Duration::ZERO));
     let shop = Shop { clusters, current: Cell::new(0), replies };
 
@@ -87,9 +74,7 @@ async fn migrating_to_postgres_and_back_loses_and_doubles_nothing() {
             let key = format!("{customer}-{n}");
             shop.send("/accounts/ann/deposit", &key, json!({ "cents": 100 })).await;
             shop.send("/depot/stock", &key, json!({ "sku": "tea", "pieces": 1 })).await;
-            let line = json!({ "sku": "tea", "quantity": 1, "unit_cents": 100 });
-            let order =
-                shop.send("/orders", &key, json!({ "customer": "ann", "lines": [line] })).await;
+            let order = shop.send("/orders", &key, order_of("ann")).await;
             let checkout = format!("/orders/{}/checkout", order["id"].as_str().unwrap());
             shop.send(&checkout, &key, json!({ "account": "ann", "amount_cents": 100 })).await;
             orders.borrow_mut().push(checkout);
@@ -125,7 +110,7 @@ async fn migrating_to_postgres_and_back_loses_and_doubles_nothing() {
     println!("{count} orders");
     // The former primaries keep their read models current.
     for cluster in &shop.clusters {
-        let url = |status| format!("http://{}/orders?status={status}&limit=1", cluster.service[0]);
+        let url = |status| format!("http://{}/orders?status={status}&limit=1", cluster[0].service);
         let has = async |status| {
             let (_, page) = request(Method::GET, &url(status), &Value::Null).await?;
             page["orders"].as_array().map(Vec::len)

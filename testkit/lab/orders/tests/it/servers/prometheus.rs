@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeSet, path::PathBuf};
 
-use super::{Cluster, PATIENCE, TOKEN, eventually, request};
 use crate::prelude::*;
 
 /// The alerts that depend on the speed and the free space of the machine that runs the test.
@@ -14,7 +13,7 @@ const OF_THE_MACHINE: [&str; 4] = [
 ];
 
 pub(super) fn shipped(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/monitoring").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../examples/deploy/monitoring").join(name)
 }
 
 fn read(name: &str) -> String {
@@ -22,11 +21,9 @@ fn read(name: &str) -> String {
 }
 
 async fn promtool(args: &[&str], dir: &Path, input: Stdio) {
-    let mut command = Command::new("promtool");
-    let output = command.args(args).current_dir(dir).stdin(input).kill_on_drop(true).output();
-    let output = timeout(PATIENCE, output).await.unwrap().expect("promtool is on PATH");
-    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    assert!(output.status.success(), "promtool {args:?}: {text}");
+    let (is_ok, text) =
+        run(Command::new("promtool").args(args).current_dir(dir).stdin(input)).await;
+    assert!(is_ok, "promtool {args:?}: {text}");
 }
 
 /// Replaces the value of each line of YAML that has one of these keys.
@@ -43,14 +40,14 @@ fn with_values(yaml: &str, values: &[(&str, &str)]) -> String {
 
 struct Prometheus {
     address: SocketAddr,
-    _process: Child,
+    _process: Process,
 }
 
 impl Prometheus {
     /// Starts Prometheus with the shipped files, changing only the targets and the durations.
     async fn start(cluster: &Cluster) -> Self {
         let (dir, address) = (cluster.dir.path(), free_addresses(1).unwrap()[0]);
-        let targets = json!(cluster.admin).to_string();
+        let targets = Value::from_iter(cluster.iter().map(|it| it.admin.to_string())).to_string();
         let values =
             [("scrape_interval", "2s"), ("evaluation_interval", "1s"), ("- targets", &targets)];
         let config = with_values(&read("prometheus.yml"), &values);
@@ -59,14 +56,14 @@ impl Prometheus {
             .unwrap();
         fs::write(dir.join("token"), TOKEN).unwrap();
         promtool(&["check", "config", "prometheus.yml"], dir, Stdio::null()).await;
-        let process = Command::new("prometheus")
-            .args(["--config.file=prometheus.yml", "--storage.tsdb.path=tsdb", "--log.level=error"])
-            .arg(format!("--web.listen-address={address}"))
-            .current_dir(dir)
-            .kill_on_drop(true)
-            .spawn()
-            .expect("prometheus is on PATH");
-        Self { address, _process: process }
+        let mut command = Command::new("prometheus");
+        command.args([
+            "--config.file=prometheus.yml",
+            "--storage.tsdb.path=tsdb",
+            "--log.level=error",
+        ]);
+        command.arg(format!("--web.listen-address={address}")).current_dir(dir);
+        Self { address, _process: Process::spawn(&mut command).unwrap() }
     }
 
     /// Returns the series that a query yields, or `None` if Prometheus is still starting.
@@ -115,16 +112,13 @@ async fn killing_two_of_three_nodes_fires_the_alerts() {
     let backups = tempfile::tempdir().unwrap();
     let location = format!("file://{}", backups.path().display());
     let variables = [("DURACTOR_BACKUP_URL", &*location), ("DURACTOR_SITE_NAME", "east")];
-    let mut cluster = Cluster::start(3, &variables).await;
+    let cluster = started(members(3, &variables)).await;
     let prometheus = Prometheus::start(&cluster).await;
-    let order =
-        json!({"customer": "ada", "lines": [{"sku": "tea", "quantity": 2, "unit_cents": 5}]});
-    let url = format!("http://{}/orders", cluster.service[0]);
-    assert_eq!(request(Method::POST, &url, &order).await.unwrap().0, StatusCode::CREATED);
+    cluster[0].client().post("/orders", "key", &order_of("ada")).await.unwrap();
     prometheus.expect("sum(up) == 3 and sum(duractor_command_duration_seconds_count) > 0").await;
 
     let dir = cluster.dir.path();
-    let (_, metrics) = cluster.ask_admin(Method::GET, "/metrics").await.unwrap();
+    let metrics = cluster[0].get("/metrics").await;
     fs::write(dir.join("metrics"), metrics.as_str().unwrap()).unwrap();
     promtool(&["check", "metrics"], dir, fs::File::open(dir.join("metrics")).unwrap().into()).await;
     let rules = read("alerts.yml");
@@ -147,13 +141,13 @@ async fn killing_two_of_three_nodes_fires_the_alerts() {
     eventually("no alert fires", async || prometheus.firing().await.filter(BTreeSet::is_empty))
         .await;
 
-    for process in &mut cluster.processes[1..] {
+    for process in &cluster[1..] {
         process.kill().await.unwrap();
     }
     for alert in ["NodeDown", "PeerUnreachable", "QuorumLost", "ShardWithoutLeader"] {
         let name = format!("Duractor{alert}");
         eventually(&name, async || prometheus.firing().await?.take(&name)).await;
     }
-    cluster.processes[0].kill().await.unwrap();
+    cluster[0].kill().await.unwrap();
     prometheus.expect(r#"sum(up) == 0 and on () ALERTS{alertname="DuractorClusterDown"}"#).await;
 }

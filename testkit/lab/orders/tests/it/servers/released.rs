@@ -1,6 +1,6 @@
 //! The databases that the releases wrote, and their documented settings for a database.
 
-use super::{Cluster, PATIENCE, attempt, eventually, postgres_server::PostgresServer, until};
+use super::postgres_server::PostgresServer;
 use crate::{
     prelude::*,
     released::{
@@ -25,20 +25,15 @@ async fn journal_and_reporting_table_open() {
 
         let (url, key) = (database.url(), root.path().join("key"));
         let dir = root.path().join("postgres");
-        let mut variables = vec![
-            ("DURACTOR_JOURNAL_URL", url.as_str()),
-            ("DURACTOR_NODE_DATA_DIR", dir.to_str().unwrap()),
-        ];
+        let mut cluster = members(1, &[("DURACTOR_NODE_DATA_DIR", dir.to_str().unwrap())]);
+        cluster.set(&[("DURACTOR_JOURNAL_URL", &url)], &["--postgres", &url]);
         if is_encrypted {
-            variables.push(("DURACTOR_ENCRYPTION_KEY_FILE", key.to_str().unwrap()));
+            cluster.set(&[("DURACTOR_ENCRYPTION_KEY_FILE", key.to_str().unwrap())], &[]);
         }
-        let cluster = Cluster::start_with(1, &variables, &["--postgres", &url]).await;
-        let service = format!("http://{}", cluster.service[0]);
-        assert_same_answers(&service, &root.path().join("postgres.json")).await;
+        let cluster = started(cluster).await;
+        assert_same_answers(&cluster[0], &root.path().join("postgres.json")).await;
         // Loading the dump began a lineage, in which the projection rebuilds its four rows.
-        let (orders, first) = (format!("{service}/orders"), &steps(1)[0]);
-        let place = async || attempt(&first.method, &orders, "new", &first.body, PATIENCE).await;
-        assert!(eventually("an order is placed", place).await.0.is_success());
+        cluster.client().post("/orders", "new", &order_of("ada")).await.unwrap();
         let count = async || client.query("SELECT FROM reporting.orders", &[]).await.unwrap().len();
         until("the table has the old orders and the new one", async || count().await == 5).await;
     }
@@ -49,16 +44,14 @@ async fn journal_and_reporting_table_open() {
 async fn data_directory_refuses_an_empty_database() {
     let (root, database) = (unpack(OF_98F1B5A0), PostgresServer::start().await);
     let id = read_format_1(&root.path().join("postgres/database"))["cluster_id"].as_u64().unwrap();
-    let mut node =
-        process::orders(&["serve", "--bootstrap", "--listen=127.0.0.1:0", "--data=postgres"]);
-    node.current_dir(root.path()).envs([
-        ("DURACTOR_JOURNAL_URL", database.url()),
-        ("DURACTOR_NET_LISTEN", free_addresses(1).unwrap()[0].to_string()),
-        ("DURACTOR_CLUSTER_NAME", "orders".into()),
-        ("DURACTOR_NET_INSECURE", "true".into()),
+    let mut node = server(root.path(), &["--bootstrap", "--data=postgres"], &[]);
+    node.set(&[
+        ("DURACTOR_JOURNAL_URL", &database.url()),
+        ("DURACTOR_NET_LISTEN", &node.link.to_string()),
+        ("DURACTOR_CLUSTER_NAME", "orders"),
+        ("DURACTOR_NET_INSECURE", "true"),
     ]);
-    let output = timeout(PATIENCE, node.output()).await.expect("the node started").unwrap();
-    let log = String::from_utf8(output.stderr).unwrap();
+    let log = node.refusal().await.unwrap();
     assert!(log.contains(&format!("used with the database of cluster {id:016x}")), "{log}");
 }
 

@@ -1,8 +1,5 @@
 //! Backups and tiered history in MinIO.
 
-use tokio::io::AsyncRead;
-
-use super::{Cluster, PATIENCE, attempt, eventually, request};
 use crate::prelude::*;
 
 pub(super) const USER: &str = "test-user";
@@ -10,16 +7,13 @@ pub(super) const PASSWORD: &str = "test-password";
 /// Text in the drill's payloads, request ids and entity keys.
 const MARKERS: [&str; 3] = ["customer-", "-step-", "buyer-"];
 
-pub(super) async fn start_minio(dir: &Path, address: SocketAddr) -> Child {
-    let minio = Command::new("minio")
-        .args(["server", "--quiet", "--address", &address.to_string(), "--certs-dir"])
-        .args([dir.join("certs"), dir.join("store")])
-        .envs([("MINIO_ROOT_USER", USER), ("MINIO_ROOT_PASSWORD", PASSWORD)])
-        .envs([("MINIO_UPDATE", "off"), ("MINIO_BROWSER", "off")])
-        .stdout(Stdio::null())
-        .kill_on_drop(true)
-        .spawn()
-        .expect("minio must be on PATH");
+pub(super) async fn start_minio(dir: &Path, address: SocketAddr) -> Process {
+    let mut minio = Command::new("minio");
+    minio.args(["server", "--quiet", "--address", &address.to_string(), "--certs-dir"]);
+    minio.args([dir.join("certs"), dir.join("store")]);
+    minio.envs([("MINIO_ROOT_USER", USER), ("MINIO_ROOT_PASSWORD", PASSWORD)]);
+    let minio =
+        Process::watch(minio.envs([("MINIO_UPDATE", "off"), ("MINIO_BROWSER", "off")])).unwrap();
     let url = format!("http://{address}/minio/health/cluster");
     let is_ready = async || {
         let (status, _) = request(Method::GET, &url, &Value::Null).await?;
@@ -27,16 +21,6 @@ pub(super) async fn start_minio(dir: &Path, address: SocketAddr) -> Child {
     };
     eventually("MinIO is ready", is_ready).await;
     minio
-}
-
-/// Returns the lines up to the first one that contains `text`.
-async fn read_until(output: &mut BufReader<impl AsyncRead + Unpin>, text: &str) -> String {
-    let mut lines = String::new();
-    let read =
-        async { while !lines.contains(text) && output.read_line(&mut lines).await.unwrap() > 0 {} };
-    let _ = timeout(PATIENCE, read).await;
-    assert!(lines.contains(text), "the drill did not print {text:?}: {lines}");
-    lines
 }
 
 /// Counts the files below `dir` that contain `text`.
@@ -58,12 +42,10 @@ async fn destroyed_cluster_is_restored_from_s3() {
     fs::write(&key, "0123456789abcdef".repeat(4)).unwrap();
     let mut minio = start_minio(dir.path(), address).await;
 
-    let mut drill = Command::new(env!("CARGO_BIN_EXE_orders"))
-        .args(["demo", "--nodes", "3", "--clients", "4", "--disaster", "--key-file"])
+    let mut drill = demo(&dir, "--nodes 3 --clients 4 --disaster --key-file");
+    drill
         .arg(&key)
         .arg(format!("--backup-url=s3://backups/orders?endpoint=http://{address}"))
-        // No other AWS settings may apply.
-        .env_clear()
         .envs([("AWS_ACCESS_KEY_ID", USER), ("AWS_SECRET_ACCESS_KEY", PASSWORD)])
         .env("DURACTOR_CLUSTER_SHARDS", "6")
         // No leadership may move during the load, even on a busy machine.
@@ -72,34 +54,21 @@ async fn destroyed_cluster_is_restored_from_s3() {
         .env("DURACTOR_TIMING_ELECTION_MIN_MS", "800")
         .env("DURACTOR_TIMING_ELECTION_MAX_MS", "1600")
         .env("DURACTOR_TIMING_PEER_TIMEOUT_MS", "2500")
-        .env("RUST_LOG", "error,openraft=off,ractor_cluster=off,duractor_backup=info")
-        .env("TMPDIR", dir.path())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let _stop = Terminate(drill.id().unwrap());
-    let mut report = BufReader::new(drill.stdout.take().unwrap());
-    let mut log = BufReader::new(drill.stderr.take().unwrap());
+        .env("RUST_LOG", "error,openraft=off,ractor_cluster=off,duractor_backup=info");
+    let drill = Process::watch(&mut drill).unwrap();
 
     // The drill goes on only once the backups have caught up. Its earlier restore point is a moment
     // during this outage.
-    read_until(&mut report, "backups are running").await;
+    drill.output.next("backups are running").await.unwrap();
     minio.kill().await.unwrap();
-    let early = read_until(&mut log, "backups are failing").await;
+    drill.log.next("backups are failing").await.unwrap();
+    let early = drill.log.so_far().await;
     // A new cluster's second leader must recognize the first one's backups as its own.
     assert!(!early.contains("previous cluster"), "{early}");
     minio = start_minio(dir.path(), address).await;
 
-    let (mut text, mut errors) = (String::new(), String::new());
-    let ended = async {
-        let (text, errors) = (report.read_to_string(&mut text), log.read_to_string(&mut errors));
-        tokio::try_join!(drill.wait(), text, errors).unwrap().0
-    };
-    let status = timeout(3 * PATIENCE, ended).await;
-    println!("{text}{errors}");
-    assert!(status.expect("the drill did not end").success());
-    assert!(text.contains("the restored cluster continues the backups"));
+    let (status, report) = (drill.ended(3 * PATIENCE).await.unwrap(), drill.output.all().await);
+    assert!(status.success() && report.contains("the restored cluster continues"), "{report}");
 
     minio.kill().await.unwrap();
     assert!(files_with(&bucket, "DURABAK") > 10, "the search must see the objects' contents");
@@ -109,7 +78,7 @@ async fn destroyed_cluster_is_restored_from_s3() {
 }
 
 async fn metric(cluster: &Cluster, name: &str) -> Option<u64> {
-    let (_, metrics) = cluster.ask_admin(Method::GET, "/metrics").await?;
+    let metrics = cluster[0].get("/metrics").await;
     metrics.as_str()?.lines().find(|it| it.starts_with(name))?.rsplit(' ').next()?.parse().ok()
 }
 
@@ -132,7 +101,7 @@ async fn redundant_tier_reports_versioning_and_survives_a_lost_bucket() {
     let buckets = ["one", "two", "three"];
     let path = |bucket: &str| dir.path().join("store").join(bucket);
     buckets.iter().for_each(|it| fs::create_dir_all(path(it)).unwrap());
-    let mut minio = start_minio(dir.path(), address).await;
+    let minio = start_minio(dir.path(), address).await;
     let urls = buckets.map(|it| format!("s3://{it}/orders?endpoint=http://{address}"));
     let variables = [
         ("DURACTOR_TIER_URL", &*format!("{}, parity=1", urls.join(", "))),
@@ -143,32 +112,30 @@ async fn redundant_tier_reports_versioning_and_survives_a_lost_bucket() {
         ("AWS_ACCESS_KEY_ID", USER),
         ("AWS_SECRET_ACCESS_KEY", PASSWORD),
     ];
-    let mut cluster = Cluster::start(1, &variables).await;
-    let url = format!("http://{}/orders", cluster.service[0]);
+    let mut cluster = started(members(1, &variables)).await;
+    let url = format!("http://{}/orders", cluster[0].service);
 
     let mut ids = Vec::new();
     for versioning in ["Enabled", "Suspended"] {
         set_versioning(&format!("http://{address}/two"), versioning).await;
         let is_reported = async || {
             let key = format!("customer-{}", ids.len());
-            let line = json!({ "sku": "tea", "quantity": 1, "unit_cents": 100 });
-            let order = json!({ "customer": key, "lines": [line] });
-            let (_, placed) = attempt(&Method::POST, &url, &key, &order, PATIENCE).await?;
+            let (_, placed) = attempt(&Method::POST, &url, &key, &order_of(&key), PATIENCE).await?;
             ids.push(placed["id"].as_str()?.to_owned());
-            let (_, status) = cluster.ask_admin(Method::GET, "/api/v1/cluster/status").await?;
+            let status = cluster[0].ask(Method::GET, STATUS, &Value::Null).await.ok()?;
             let is_named = status.to_string().contains("turn off its versioning");
             let has_moved = metric(&cluster, "duractor_tier_bytes{").await? > 20_000;
             (has_moved && is_named == (versioning == "Enabled")).then_some(())
         };
         eventually(&format!("versioning is {versioning}"), is_reported).await;
     }
-    cluster.processes[0].kill().await.unwrap();
+    cluster[0].kill().await.unwrap();
     minio.kill().await.unwrap();
     assert!(path("one").join("orders").exists());
     fs::remove_dir_all(path("one")).unwrap();
 
     let _minio = start_minio(dir.path(), address).await;
-    cluster.restart(0);
+    cluster[0].spawn().unwrap();
     for (n, id) in ids.iter().enumerate() {
         let read = async || {
             let reply = request(Method::GET, &format!("{url}/{id}"), &Value::Null).await;
@@ -181,15 +148,4 @@ async fn redundant_tier_reports_versioning_and_survives_a_lost_bucket() {
     let is_reported =
         async || metric(&cluster, "duractor_tier_problems").await.filter(|it| *it > 0);
     eventually("the lost bucket is reported", is_reported).await;
-}
-
-/// Sends SIGTERM to the drill if the test fails, so that the drill stops its servers.
-struct Terminate(u32);
-
-impl Drop for Terminate {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            let _ = std::process::Command::new("kill").arg(self.0.to_string()).status();
-        }
-    }
 }

@@ -1,52 +1,19 @@
 //! Two real processes and a witness, which lose each node and then their link, under load.
 
-use std::{
-    collections::BTreeMap,
-    os::unix::fs::symlink,
-    sync::{
-        Mutex,
-        atomic::{AtomicBool, Ordering::SeqCst},
-    },
-};
+use std::{collections::BTreeMap, os::unix::fs::symlink, sync::Mutex};
 
 use duractor::{Env, config::witness::WitnessStore};
 use duractor_backup::witness::Witness;
+use orders_lab::process::{Cut, Proxy};
 use tokio::task::JoinSet;
 
-use super::{
-    Cluster, PATIENCE, attempt, eventually, request,
-    s3::{PASSWORD, USER, start_minio},
-    until,
-};
+use super::s3::{PASSWORD, USER, start_minio};
 use crate::prelude::*;
 
 /// The number of writes that show that a node serves.
 const ENOUGH: usize = 20;
 /// The number of writers on each node.
 const WRITERS: usize = 4;
-
-/// Forwards the connections to one node. While the link is cut, it passes nothing on.
-async fn forward(listener: TcpListener, to: SocketAddr, is_cut: Arc<AtomicBool>) {
-    let mut connections = JoinSet::new();
-    while let Ok((mut from, _)) = listener.accept().await {
-        let is_cut = is_cut.clone();
-        connections.spawn(async move {
-            let mut to = TcpStream::connect(to).await?;
-            from.set_nodelay(true).and(to.set_nodelay(true))?;
-            let wait = async |cut| {
-                while is_cut.load(SeqCst) != cut {
-                    sleep(Duration::from_millis(20)).await;
-                }
-            };
-            tokio::select! {
-                biased;
-                () = wait(true) => wait(false).await,
-                _ = tokio::io::copy_bidirectional(&mut from, &mut to) => {}
-            }
-            std::io::Result::Ok(())
-        });
-    }
-}
 
 /// What the writers have seen since the last [`Pair::step`].
 #[derive(Default, Clone, Copy)]
@@ -68,11 +35,9 @@ async fn write(address: SocketAddr, (at, writer): (usize, usize), load: Arc<Mute
     let url = format!("http://{address}/orders");
     for n in 0..u64::MAX {
         let (key, step) = (format!("c{at}-{writer}-{n}"), load.lock().unwrap().step);
-        let line = json!({ "sku": "tea", "quantity": 1, "unit_cents": 100 });
-        let order = json!({ "customer": key, "lines": [line] });
         // Immediate failures would say little, because a takeover needs some time.
         let pace = sleep(Duration::from_secs(3));
-        let reply = attempt(&Method::POST, &url, &key, &order, PATIENCE).await;
+        let reply = attempt(&Method::POST, &url, &key, &order_of(&key), PATIENCE).await;
         let id: Option<String> =
             reply.filter(|it| it.0.is_success()).map(|it| it.1["id"].as_str().unwrap().into());
         if id.is_none() {
@@ -92,51 +57,45 @@ async fn write(address: SocketAddr, (at, writer): (usize, usize), load: Arc<Mute
 
 struct Pair {
     cluster: Cluster,
-    is_cut: Arc<AtomicBool>,
+    proxy: Proxy,
     load: Arc<Mutex<Load>>,
     writers: JoinSet<()>,
-    _links: JoinSet<()>,
 }
 
 impl Pair {
     /// Starts both nodes with `variables`, which `overrides` replaces on node 1.
     async fn start(variables: &[(&str, &str)], overrides: &[(&str, &str)]) -> Self {
-        let ports = free_addresses(6).unwrap();
-        let mut cluster = Cluster::prepare(&ports, variables, &[]);
-        cluster.commands[0].envs(overrides.iter().copied());
-        let is_cut = Arc::new(AtomicBool::new(false));
-        let mut links = JoinSet::new();
-        let mut seeds = Vec::new();
-        for (command, to) in cluster.commands.iter_mut().zip(ports) {
-            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            seeds.push(listener.local_addr().unwrap().to_string());
-            command.env("DURACTOR_NET_ADVERTISE", seeds.last().unwrap());
-            links.spawn(forward(listener, to, is_cut.clone()));
+        let (mut cluster, proxy) = (members(2, variables), Proxy::start(2).await.unwrap());
+        cluster[0].set(overrides);
+        let seeds = [1, 2].map(|number| proxy.open_address(number).unwrap().to_string());
+        for (at, node) in cluster.iter_mut().enumerate() {
+            proxy.set_target(at as u32 + 1, node.link);
+            node.set(&[
+                ("DURACTOR_NET_ADVERTISE", &seeds[at]),
+                ("DURACTOR_DISCOVERY_SEEDS", &seeds.join(",")),
+                // The command can then be repeated, although it has `--bootstrap`.
+                ("DURACTOR_CLUSTER_BOOTSTRAP_EXPECT", "2"),
+                ("DURACTOR_CLUSTER_SHARDS", "3"),
+            ]);
         }
-        for command in &mut cluster.commands {
-            command.env("DURACTOR_DISCOVERY_SEEDS", seeds.join(","));
-            // The command can then be repeated, although it has `--bootstrap`.
-            command.env("DURACTOR_CLUSTER_BOOTSTRAP_EXPECT", "2");
-            command.env("DURACTOR_CLUSTER_SHARDS", "3");
-            cluster.processes.push(command.spawn().unwrap());
-        }
+        cluster.spawn().unwrap();
         let load = Arc::<Mutex<Load>>::default();
         let mut writers = JoinSet::new();
         for id in (0..2).flat_map(|at| (0..WRITERS).map(move |writer| (at, writer))) {
-            writers.spawn(write(cluster.service[id.0], id, load.clone()));
+            writers.spawn(write(cluster[id.0].service, id, load.clone()));
         }
-        let pair = Self { cluster, is_cut, load, writers, _links: links };
+        let pair = Self { cluster, proxy, load, writers };
         pair.until_protected().await;
         pair
     }
 
-    async fn get(&self, at: usize, path: &str) -> Option<Value> {
-        let url = format!("http://{}{path}", self.cluster.admin[at]);
-        Some(request(Method::GET, &url, &Value::Null).await?.1)
+    /// Cuts all connections to both nodes. The proxy knows no process, so they come from node 0.
+    fn cut(&self, how: Cut) {
+        [(0, 1), (1, 0), (0, 2), (2, 0)].into_iter().for_each(|(a, b)| self.proxy.cut(a, b, how));
     }
 
     async fn status(&self, at: usize) -> Value {
-        self.get(at, "/api/v1/cluster/status").await.unwrap_or_default()
+        self.cluster[at].get(STATUS).await
     }
 
     async fn is_alone(&self, at: usize) -> bool {
@@ -168,11 +127,11 @@ impl Pair {
     }
 
     /// Kills a node, or else cuts the link.
-    async fn fail(&mut self, victim: Option<usize>) {
+    async fn fail(&self, victim: Option<usize>) {
         match victim {
-            Some(at) => self.cluster.processes[at].kill().await.unwrap(),
+            Some(at) => self.cluster[at].kill().await.unwrap(),
             None => {
-                self.is_cut.store(true, SeqCst);
+                self.cut(Cut::Stall);
                 for at in 0..2 {
                     let is_down = async || self.status(at).await["nodes"][1 - at]["up"] == false;
                     until("the link is down", is_down).await;
@@ -182,8 +141,11 @@ impl Pair {
     }
 
     async fn repair(&mut self, victim: Option<usize>) {
-        victim.into_iter().for_each(|at| self.cluster.restart(at));
-        self.is_cut.store(false, SeqCst);
+        match victim {
+            Some(at) => self.cluster[at].spawn().unwrap(),
+            None => self.cut(Cut::Reset),
+        }
+        self.proxy.heal();
         self.until_protected().await;
     }
 
@@ -197,7 +159,7 @@ impl Pair {
         let status = self.status(at).await;
         assert_eq!(status["witness"]["single_copy"], true, "{status}");
         assert!(status["problems"].to_string().contains("have only one copy"), "{status}");
-        let metrics = self.get(at, "/metrics").await.unwrap();
+        let metrics = self.cluster[at].get("/metrics").await;
         let is_set =
             |it: &str| it.starts_with("duractor_witness_single_copy") && it.ends_with(" 1");
         assert!(metrics.as_str().unwrap().lines().any(is_set), "{metrics}");
@@ -223,7 +185,7 @@ impl Pair {
     async fn check_orders(&self, at: usize) {
         let orders = self.load.lock().unwrap().orders.clone();
         for (id, customer) in &orders {
-            let url = format!("http://{}/orders/{id}", self.cluster.service[at]);
+            let url = format!("http://{}/orders/{id}", self.cluster[at].service);
             let read = async || {
                 request(Method::GET, &url, &Value::Null).await.filter(|it| !it.0.is_server_error())
             };
@@ -235,13 +197,13 @@ impl Pair {
 }
 
 /// Runs each fault with the witness, and then without it.
-async fn drill(variables: &[(&str, &str)], set_reachable: impl AsyncFn(bool)) {
+async fn drill(variables: &[(&str, &str)], set_reachable: impl Fn(bool)) {
     let mut pair = Pair::start(variables, &[]).await;
     for has_witness in [true, false] {
         for victim in [Some(0), Some(1), None] {
             println!("witness: {has_witness}; killed: {victim:?}");
             if !has_witness {
-                set_reachable(false).await;
+                set_reachable(false);
                 let is_reported = async || pair.status(0).await["witness"]["reachable"] == false;
                 until("the outage is reported", is_reported).await;
                 let serve = |it: Counts| it.acknowledged.iter().all(|n| *n >= ENOUGH);
@@ -253,7 +215,7 @@ async fn drill(variables: &[(&str, &str)], set_reachable: impl AsyncFn(bool)) {
             } else {
                 pair.expect_no_writes().await;
                 pair.until_expired(usize::from(victim == Some(0))).await;
-                set_reachable(true).await;
+                set_reachable(true);
             }
             pair.repair(victim).await;
         }
@@ -263,7 +225,7 @@ async fn drill(variables: &[(&str, &str)], set_reachable: impl AsyncFn(bool)) {
     for at in 0..2 {
         pair.fail(Some(1 - at)).await;
         pair.check_orders(at).await;
-        pair.cluster.restart(1 - at);
+        pair.cluster[1 - at].spawn().unwrap();
         for at in 0..2 {
             let is_protected = async || pair.status(at).await["witness"]["protected"] == true;
             until("both nodes are in sync", is_protected).await;
@@ -278,11 +240,11 @@ async fn one_node_continues_with_a_witness_in_a_directory() {
     let dir = dir.path();
     fs::create_dir(dir.join("up")).unwrap();
     fs::write(dir.join("down"), "a path through a file cannot be used").unwrap();
-    let set_reachable = async |is_reachable| {
+    let set_reachable = |is_reachable| {
         symlink(if is_reachable { "up" } else { "down" }, dir.join("next")).unwrap();
         fs::rename(dir.join("next"), dir.join("share")).unwrap();
     };
-    set_reachable(true).await;
+    set_reachable(true);
     let url = format!("file://{}/share/orders", dir.display());
     drill(&[("DURACTOR_WITNESS_URL", &url)], set_reachable).await;
 }
@@ -297,9 +259,9 @@ async fn hide_takeover(witness: &Path, max_gap: &str) -> Pair {
     let record = witness.read_dir().unwrap().next().unwrap().unwrap().path();
     let versions = || Vec::from_iter(record.read_dir().unwrap().map(|it| it.unwrap().path()));
     let earlier = versions();
-    pair.cluster.signal(1, "-STOP").await;
+    pair.cluster[1].freeze().unwrap();
     until("node 1 is alone", async || pair.is_alone(0).await).await;
-    pair.cluster.signal(0, "-STOP").await;
+    pair.cluster[0].freeze().unwrap();
     for version in versions().iter().filter(|it| !earlier.contains(it)) {
         fs::remove_file(version).unwrap();
     }
@@ -309,7 +271,7 @@ async fn hide_takeover(witness: &Path, max_gap: &str) -> Pair {
 /// Lets node 2 take over as well, with a seat that never expires. Node 1 stays paused.
 async fn let_both_continue_alone(witness: &Path) -> Pair {
     let pair = hide_takeover(witness, "0").await;
-    pair.cluster.signal(1, "-CONT").await;
+    pair.cluster[1].thaw().unwrap();
     until("node 2 is alone", async || pair.is_alone(1).await).await;
     pair
 }
@@ -319,15 +281,15 @@ async fn let_both_continue_alone(witness: &Path) -> Pair {
 async fn node_that_was_paused_during_a_takeover_does_not_trust_a_restored_witness() {
     let dir = tempfile::tempdir().unwrap();
     let mut pair = hide_takeover(dir.path(), "10s").await;
-    pair.cluster.signal(1, "-CONT").await;
-    pair.writers.spawn(write(pair.cluster.service[1], (1, WRITERS), pair.load.clone()));
+    pair.cluster[1].thaw().unwrap();
+    pair.writers.spawn(write(pair.cluster[1].service, (1, WRITERS), pair.load.clone()));
     let after_takeover = Instant::now() + Duration::from_secs(20);
     let is_over =
         |it: Counts| it.failed[1] + it.acknowledged[1] > 0 && Instant::now() > after_takeover;
     let counts = pair.step("writes fail for longer than a takeover needs", is_over).await;
     assert_eq!(counts.acknowledged, [0, 0]);
     pair.until_expired(1).await;
-    pair.cluster.signal(0, "-CONT").await;
+    pair.cluster[0].thaw().unwrap();
     let is_protected = async || pair.status(1).await["witness"]["protected"] == true;
     until("node 2 has a new seat", is_protected).await;
     pair.fail(Some(0)).await;
@@ -337,10 +299,7 @@ async fn node_that_was_paused_during_a_takeover_does_not_trust_a_restored_witnes
 const BOTH_ALONE: &str = "have both continued alone";
 
 async fn assert_refuses_to_start(pair: &mut Pair, at: usize, reason: &str) {
-    let restarted = pair.cluster.commands[at].stderr(Stdio::piped()).spawn().unwrap();
-    let restarted = timeout(PATIENCE, restarted.wait_with_output()).await.unwrap().unwrap();
-    assert!(!restarted.status.success());
-    assert!(String::from_utf8_lossy(&restarted.stderr).contains(reason), "{restarted:?}");
+    assert!(pair.cluster[at].refusal().await.unwrap().contains(reason), "{reason}");
 }
 
 #[tokio::test]
@@ -348,12 +307,12 @@ async fn assert_refuses_to_start(pair: &mut Pair, at: usize, reason: &str) {
 async fn node_stops_for_good_if_both_have_continued_alone() {
     let dir = tempfile::tempdir().unwrap();
     let mut pair = let_both_continue_alone(dir.path()).await;
-    pair.cluster.signal(0, "-CONT").await;
+    pair.cluster[0].thaw().unwrap();
     let has_stopped = async || pair.status(0).await.to_string().contains(BOTH_ALONE);
     until("node 1 says why it stops", has_stopped).await;
-    pair.cluster.processes[0].kill().await.unwrap();
+    pair.cluster[0].kill().await.unwrap();
     assert_refuses_to_start(&mut pair, 0, BOTH_ALONE).await;
-    pair.cluster.commands[0].env_remove("DURACTOR_WITNESS_URL");
+    pair.cluster[0].env.remove("DURACTOR_WITNESS_URL");
     assert_refuses_to_start(&mut pair, 0, BOTH_ALONE).await;
 }
 
@@ -363,13 +322,13 @@ async fn node_that_returns_after_both_were_alone_keeps_its_directory_and_stops_t
     for (is_repeated, is_running) in [(true, true), (false, true), (false, false)] {
         let dir = tempfile::tempdir().unwrap();
         let mut pair = let_both_continue_alone(dir.path()).await;
-        pair.cluster.processes[0].kill().await.unwrap();
+        pair.cluster[0].kill().await.unwrap();
         if is_repeated {
             // A node does this if it gets no response to its first write.
             add_version(dir.path(), |_| {}).await;
         }
         if !is_running {
-            pair.cluster.processes[1].kill().await.unwrap();
+            pair.cluster[1].kill().await.unwrap();
         }
         // The second start finds this node's own claim in the witness.
         for _ in 0..2 {
@@ -378,7 +337,7 @@ async fn node_that_returns_after_both_were_alone_keeps_its_directory_and_stops_t
         if is_running {
             let has_stopped = async || pair.status(1).await.to_string().contains(BOTH_ALONE);
             until("node 2 says why it stops", has_stopped).await;
-            pair.cluster.processes[1].kill().await.unwrap();
+            pair.cluster[1].kill().await.unwrap();
         }
         assert_refuses_to_start(&mut pair, 1, BOTH_ALONE).await;
     }
@@ -390,12 +349,12 @@ async fn node_that_returns_after_both_were_alone_keeps_its_directory_and_stops_t
 async fn node_that_was_alone_keeps_its_directory_if_a_later_record_does_not_name_it() {
     let dir = tempfile::tempdir().unwrap();
     let mut pair = let_both_continue_alone(dir.path()).await;
-    pair.cluster.processes[0].kill().await.unwrap();
+    pair.cluster[0].kill().await.unwrap();
     add_version(dir.path(), |it| (it["claim"], it["excluded"]) = (Value::Null, Value::Null)).await;
     assert_refuses_to_start(&mut pair, 0, "now names node 2.1").await;
     add_version(dir.path(), |it| it["in_sync"] = json!([])).await;
     assert_refuses_to_start(&mut pair, 0, "empty or older").await;
-    assert!(pair.cluster.dir.path().join("node1/log/WITNESS").exists());
+    assert!(pair.cluster.data(0).join("log/WITNESS").exists());
 }
 
 /// Writes a changed copy of the newest record as the next version.
@@ -414,12 +373,12 @@ async fn add_version(dir: &Path, change: impl FnOnce(&mut Value)) {
 async fn node_that_lost_its_claim_refuses_to_start_beside_another_sole_voter() {
     let dir = tempfile::tempdir().unwrap();
     let mut pair = let_both_continue_alone(dir.path()).await;
-    pair.cluster.processes[0].kill().await.unwrap();
-    let claim = pair.cluster.dir.path().join("node1/log/WITNESS");
+    pair.cluster[0].kill().await.unwrap();
+    let claim = pair.cluster.data(0).join("log/WITNESS");
     fs::write(&claim, "damaged").unwrap();
     assert_refuses_to_start(&mut pair, 0, "missing or damaged").await;
     fs::remove_file(claim).unwrap();
-    pair.cluster.commands[0].env_remove("DURACTOR_WITNESS_URL");
+    pair.cluster[0].env.remove("DURACTOR_WITNESS_URL");
     assert_refuses_to_start(&mut pair, 0, "missing or damaged").await;
 }
 
@@ -429,12 +388,9 @@ async fn one_node_continues_with_a_witness_in_s3() {
     let (dir, address) = (tempfile::tempdir().unwrap(), free_addresses(1).unwrap()[0]);
     fs::create_dir_all(dir.path().join("store/witness")).unwrap();
     let minio = start_minio(dir.path(), address).await;
-    let id = minio.id().unwrap().to_string();
     // A paused server keeps the requests that it has received, and executes them late.
-    let set_reachable = async |is_reachable| {
-        let signal = if is_reachable { "-CONT" } else { "-STOP" };
-        assert!(Command::new("kill").args([signal, &id]).status().await.unwrap().success());
-    };
+    let set_reachable =
+        |is_reachable| if is_reachable { minio.thaw() } else { minio.freeze() }.unwrap();
     let url = format!("s3://witness/orders?endpoint=http://{address}");
     let variables = [
         ("DURACTOR_WITNESS_URL", url.as_str()),

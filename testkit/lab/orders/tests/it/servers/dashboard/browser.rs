@@ -4,42 +4,23 @@ use std::os::unix::fs::MetadataExt;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 
-use crate::{
-    prelude::*,
-    servers::{PATIENCE, request, until},
-};
+use crate::prelude::*;
 
 /// A browser session. Dropping it kills the driver and the browser.
 pub(crate) struct Browser {
-    driver: Child,
+    _driver: Process,
     session: String,
     _profile: TempDir,
-}
-
-impl Drop for Browser {
-    fn drop(&mut self) {
-        let group = format!("-{}", self.driver.id().unwrap());
-        let _ = std::process::Command::new("kill").args(["-KILL", "--", &group]).status();
-    }
 }
 
 impl Browser {
     pub(crate) async fn start() -> Self {
         let profile = tempfile::tempdir().unwrap();
-        let mut driver = Command::new("chromedriver")
-            .arg("--port=0")
-            .env("TMPDIR", profile.path())
-            .stdout(Stdio::piped())
-            .process_group(0)
-            .spawn()
-            .expect("chromedriver must be on PATH");
-        let mut lines = BufReader::new(driver.stdout.as_mut().unwrap()).lines();
-        let address = loop {
-            let line = timeout(PATIENCE, lines.next_line()).await.unwrap().unwrap().unwrap();
-            if let Some((_, port)) = line.split_once("successfully on port ") {
-                break format!("127.0.0.1:{}", port.trim_end_matches('.'));
-            }
-        };
+        let mut driver = Command::new("chromedriver");
+        driver.arg("--port=0").env("TMPDIR", profile.path()).process_group(0);
+        let driver = Process::watch(&mut driver).unwrap();
+        let port = driver.output.next("successfully on port ").await.unwrap();
+        let address = format!("127.0.0.1:{}", port.trim_end_matches('.'));
         let is_root = profile.path().metadata().unwrap().uid() == 0;
         let flags = "--headless --disable-gpu --disable-quic --no-first-run --disable-sync \
                      --disable-background-networking --disable-component-update --hide-scrollbars";
@@ -51,8 +32,11 @@ impl Browser {
         args.extend(is_root.then_some("--no-sandbox"));
         let options = json!({ "goog:chromeOptions": { "args": args }, "goog:loggingPrefs": { "browser": "SEVERE" } });
         let body = json!({ "capabilities": { "alwaysMatch": options } });
-        let mut browser =
-            Self { driver, session: format!("http://{address}/session"), _profile: profile };
+        let mut browser = Self {
+            _driver: driver,
+            session: format!("http://{address}/session"),
+            _profile: profile,
+        };
         let (_, created) = request(Method::POST, &browser.session, &body).await.unwrap();
         let id = created["value"]["sessionId"].as_str().unwrap_or_else(|| panic!("{created}"));
         browser.session += &format!("/{id}");

@@ -15,7 +15,6 @@ use duractor_admin::Admin;
 use tempfile::NamedTempFile;
 
 pub(super) use self::browser::Browser;
-use super::TOKEN;
 use crate::prelude::*;
 
 const MARKUP: &str = "<img src=x onerror=window.injected=1>";

@@ -4,7 +4,7 @@ use duractor::tenant::Tenant;
 use orders::account::Deposit;
 
 use super::{Browser, Standalone};
-use crate::{prelude::*, servers::request};
+use crate::prelude::*;
 
 #[tokio::test]
 #[ignore = "needs chromium and chromedriver; .ci/servers installs them"]

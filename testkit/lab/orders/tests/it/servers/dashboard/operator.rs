@@ -1,10 +1,7 @@
 //! An operator's and a viewer's visit to every page of a working cluster.
 
 use super::{Browser, MARKUP, users_file};
-use crate::{
-    prelude::*,
-    servers::{Cluster, TOKEN, request, until},
-};
+use crate::prelude::*;
 
 #[tokio::test]
 #[ignore = "needs chromium and chromedriver; .ci/servers installs them"]
@@ -13,10 +10,10 @@ async fn operator_watches_inspects_and_drains() {
     let variables = [("DURACTOR_ADMIN_USERS_FILE", users.path().to_str().unwrap())];
     // This payment service responds to every request with 404.
     let (_server, payments) = serve(Router::new()).await;
-    let arguments = [&*format!("--payments=http://{payments}/")];
-    let (mut cluster, browser) =
-        tokio::join!(Cluster::start_with(3, &variables, &arguments), Browser::start());
-    let (service, admin) = (cluster.service[0], cluster.admin[0]);
+    let mut cluster = members(3, &variables);
+    cluster.set(&[], &[&format!("--payments=http://{payments}/")]);
+    let (cluster, browser) = tokio::join!(started(cluster), Browser::start());
+    let (service, admin) = (cluster[0].service, cluster[0].admin);
     let post = async |path: &str, body: Value| {
         let (status, reply) =
             request(Method::POST, &format!("http://{service}{path}"), &body).await.unwrap();
@@ -133,7 +130,7 @@ async fn operator_watches_inspects_and_drains() {
     browser.shows(&format!("from order/{}", stuck[1])).await;
     browser.screenshot("fail-call").await;
     browser.press("dialog button", "Cancel").await;
-    let (_, calls) = cluster.ask_admin(Method::GET, "/api/v1/calls").await.unwrap();
+    let calls = cluster[0].get("/api/v1/calls").await;
     let fail = format!("http://{admin}/api/v1/entities/order/{}/calls/fail", stuck[1]);
     let call = json!({ "number": calls["calls"][0]["number"] });
     assert_eq!(request(Method::POST, &fail, &call).await.unwrap().0, 200);
@@ -144,7 +141,7 @@ async fn operator_watches_inspects_and_drains() {
     browser.touch("nav footer button", None).await;
     assert_ne!(browser.evaluate(background).await, light);
     browser.touch("nav [href='#problems']", None).await;
-    cluster.processes[2].kill().await.unwrap();
+    cluster[2].kill().await.unwrap();
     browser.shows("unreachable").await;
     browser.screenshot("problems").await;
 

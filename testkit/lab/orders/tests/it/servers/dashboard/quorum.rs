@@ -1,24 +1,21 @@
 //! A cluster that loses one node after another.
 
 use super::Browser;
-use crate::{
-    prelude::*,
-    servers::{Cluster, TOKEN, request},
-};
+use crate::prelude::*;
 
 #[tokio::test]
 #[ignore = "needs chromium and chromedriver; .ci/servers installs them"]
 async fn nothing_unknown_is_shown_as_known() {
-    let (mut cluster, browser) = tokio::join!(Cluster::start(3, &[]), Browser::start());
-    let deposit = format!("http://{}/accounts/ada/deposit", cluster.service[0]);
+    let (cluster, browser) = tokio::join!(started(members(3, &[])), Browser::start());
+    let deposit = format!("http://{}/accounts/ada/deposit", cluster[0].service);
     assert_eq!(request(Method::POST, &deposit, &json!({ "cents": 7 })).await.unwrap().0, 200);
-    browser.sign_in(cluster.admin[0], TOKEN).await;
+    browser.sign_in(cluster[0].admin, TOKEN).await;
 
     browser.visit("shards").await;
     browser.press("[data-node='2'] button", "Drain").await;
     browser.confirm("test").await;
     browser.lists("[data-node='2'] .pill", &["drained, safe to stop"]).await;
-    cluster.processes[2].kill().await.unwrap();
+    cluster[2].kill().await.unwrap();
     browser.lists("[data-node='2'] .pill", &["drained, not safe to stop"]).await;
     browser.shows("would have no quorum").await;
     browser.screenshot("drained").await;
@@ -34,7 +31,7 @@ async fn nothing_unknown_is_shown_as_known() {
 
     browser.visit("events?live=true").await;
     browser.lists(".card .pill", &["live"]).await;
-    cluster.processes[1].kill().await.unwrap();
+    cluster[1].kill().await.unwrap();
     browser.lists(".card .pill", &["interrupted"]).await;
     browser.lists("main > header .pill", &["unavailable"]).await;
     for (page, shown, hidden) in [
@@ -55,12 +52,12 @@ async fn nothing_unknown_is_shown_as_known() {
     browser.shows("Closing this dialog does not withdraw the request").await;
     browser.press("dialog button", "Close").await;
     browser.shows("Drain node 1: The request continues").await;
-    cluster.processes[0].kill().await.unwrap();
+    cluster[0].kill().await.unwrap();
     browser.shows("Drain node 1: The change may still take effect").await;
 
     browser.lists("main > header .pill", &["no connection"]).await;
     browser.shows("Out of date").await;
-    browser.shows(&format!("The node at {} cannot be reached", cluster.admin[0])).await;
+    browser.shows(&format!("The node at {} cannot be reached", cluster[0].admin)).await;
     browser.screenshot("no-connection").await;
     browser.assert_no_script_errors().await;
 }

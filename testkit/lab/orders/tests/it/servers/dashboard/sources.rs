@@ -10,7 +10,7 @@ use futures_util::{
 use orders::account::Deposit;
 
 use super::Standalone;
-use crate::{prelude::*, servers::request};
+use crate::prelude::*;
 
 const RECORDS: u64 = 41;
 

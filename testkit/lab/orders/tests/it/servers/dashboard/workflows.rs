@@ -3,10 +3,7 @@
 use duractor::workflow::{Run, Start};
 
 use super::{MARKUP, Standalone};
-use crate::{
-    prelude::*,
-    servers::{TOKEN, billing},
-};
+use crate::{prelude::*, servers::billing};
 
 #[tokio::test]
 #[ignore = "needs chromium and chromedriver; .ci/servers installs them"]
