@@ -9,7 +9,11 @@ use orders::{account::*, checkout::*, depot::*, domain::*, outbox::*};
 #[tokio::test]
 async fn commands_invalid_for_order_state_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
-    let node = Node::builder(dir.path()).register(Orders).start().await.unwrap();
+    let node = orders::payment::register(Node::builder(dir.path()), None)
+        .register(Orders)
+        .start()
+        .await
+        .unwrap();
     let order = node.entity::<Orders>("one").unwrap();
     let place = || Place { customer: "ada".into(), lines: Vec::new() };
     let add = |sku: &str, quantity, unit_cents| AddLine {

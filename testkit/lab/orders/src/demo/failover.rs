@@ -92,6 +92,7 @@ pub(super) async fn run(options: &Options) -> Result<Outcome> {
         Some(drill) => drill.check_backups_continue().await?,
         None => cards::check(client, &by_card, &payments, &mut found).await?,
     }
+    nodes.kill().await?;
     Ok(Outcome { sent, acknowledged: work.acknowledged(), took, back, found })
 }
 

@@ -22,8 +22,9 @@ use crate::prelude::*;
 
 /// Starts a node without a mailer.
 async fn start(dir: &Path) -> Node {
-    let builder = Node::builder(dir).register(Orders).register(Checkouts).register(Accounts);
-    builder.register(Depots).register(Outbox).start().await.unwrap()
+    let builder = orders::payment::register(Node::builder(dir), None).register(Orders);
+    let builder = builder.register(Checkouts).register(Accounts).register(Depots);
+    builder.register(Outbox).start().await.unwrap()
 }
 
 /// Places an order for `pieces` pieces of tea at 500 cents each.

@@ -30,7 +30,11 @@ fn field(result: Result<Order, Refused>) -> String {
 #[tokio::test]
 async fn input_is_validated_and_bad_line_rejects_whole_order() {
     let dir = tempfile::tempdir().unwrap();
-    let node = Node::builder(dir.path()).register(Orders).start().await.unwrap();
+    let node = orders::payment::register(Node::builder(dir.path()), None)
+        .register(Orders)
+        .start()
+        .await
+        .unwrap();
     let order = node.entity::<Orders>("one").unwrap();
     let customer = |customer: &str| Place { customer: customer.into(), lines: vec![] };
     for bad in ["", "  ", "a\nb", &"x".repeat(101)] {
