@@ -79,8 +79,8 @@ impl Serve {
             let path = std::path::absolute(data)?;
             tracing::warn!(
                 ?path,
-                "creating an empty data directory; if you expected existing \
-                                   data, start from another working directory or give an absolute path"
+                "creating an empty data directory; if you expected existing data, start from \
+                 another working directory or give an absolute path"
             );
         }
         config.journal.set_backend(duractor_postgres::Postgres);

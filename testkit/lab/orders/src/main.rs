@@ -12,7 +12,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[derive(Parser)]
 enum Cli {
     /// Runs the service, sends it orders while killing it with SIGKILL, and checks every order.
-    Demo(demo::Options),
+    Demo(Box<demo::Options>),
     #[command(flatten)]
     Orders(orders::Cli),
 }
