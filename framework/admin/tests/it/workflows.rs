@@ -1,15 +1,11 @@
 //! The list of runs, their timelines, and their metrics.
 
 use duractor::{
-    EntityRef, Seq,
-    storage::{JournalError, ShardId},
+    EntityRef,
     workflow::{Run, Signal, Start},
 };
-use duractor_journal::{
-    Ack, AppendBatch, AppendDone, AtomicAppendCallback, Deletions, Head, Journal, Limits,
-    MemoryJournal, Position, RecordChunks, ReplayRange, Term,
-};
-use futures_util::{TryStreamExt, future::BoxFuture};
+use duractor_journal::{Journal, Limits, MemoryJournal, RecordChunks, ReplayRange};
+use futures_util::TryStreamExt;
 
 use crate::{
     billing::{Invoice, Subscription, Usage, bill_and_cancel, register},

@@ -150,10 +150,6 @@ struct MockGroups {
 }
 
 impl MockGroups {
-    fn memory(&self) -> &MemoryJournal {
-        &self.world.journal
-    }
-
     fn check_leader(&self, shard: ShardId) -> Result<(), JournalError> {
         let group = self.world.group_of(shard.0);
         if group.leader == Some(self.me) {

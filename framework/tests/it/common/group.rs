@@ -149,10 +149,6 @@ impl View {
         Node::builder("not used").journal(journal).snapshots(snapshots)
     }
 
-    fn memory(&self) -> &MemoryJournal {
-        &self.group.memory
-    }
-
     fn seen(&self) -> MutexGuard<'_, Seen> {
         self.seen.lock().unwrap()
     }

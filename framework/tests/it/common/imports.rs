@@ -43,9 +43,9 @@ pub(crate) use duractor::{
     tenant::Tenant,
 };
 pub(crate) use duractor_journal::{
-    AppendBatch, AppendDone, AtomicAppendCallback, Corruption, Deletions, EventRecord, Head,
-    Limits, LogConfig, LogJournal, MemoryJournal, NewEvent, RecordChunks, ReplayRange, Replication,
-    Role, Term, Transport,
+    AppendBatch, AppendDone, AtomicAppendCallback, Corruption, EventRecord, Head, Limits,
+    LogConfig, LogJournal, MemoryJournal, NewEvent, RecordChunks, ReplayRange, Replication, Role,
+    Term, Transport,
     transport::{Channel, Priority, ProtocolVersion, memory::MemoryNetwork},
 };
 pub(crate) use duractor_snapshot::{
