@@ -52,8 +52,10 @@ impl Store for MemoryStore {
 
     fn list(&self, dir: &str, after: &str) -> BoxStream<'static, Result<String, StoreError>> {
         let prefix = if dir.is_empty() { String::new() } else { format!("{dir}/") };
-        let wanted = |name: &&String| name.starts_with(&prefix) && name.as_str() > after;
-        let names: Vec<_> = self.objects().keys().filter(wanted).cloned().map(Ok).collect();
+        let objects = self.objects();
+        let names = objects.range(prefix.as_str().max(after).to_owned()..).map(|(name, _)| name);
+        let names = names.take_while(|name| name.starts_with(&prefix));
+        let names: Vec<_> = names.filter(|name| *name != after).cloned().map(Ok).collect();
         stream::iter(names).boxed()
     }
 }
