@@ -5,9 +5,8 @@ use std::sync::Arc;
 use crate::scenarios::{
     Report, app,
     backup::{self, sites},
-    bootstrap, cluster, everything, journal,
+    cluster, everything, journal,
     planting::Bug as _,
-    projections,
     storage::{self, Scenario, flips::scrub},
 };
 
@@ -18,16 +17,12 @@ pub enum What {
     Store(Scenario),
     /// Journal groups on several nodes.
     Journal,
-    /// A cluster of complete nodes.
+    /// One cluster of complete nodes, under frequent faults.
     Cluster,
     /// An application on such a cluster, tested as users test theirs.
     App,
-    /// Complete nodes that form a cluster.
-    Bootstrap,
     /// Complete nodes that back up to a failing store, and restores from it.
     Backup,
-    /// Complete nodes with projections and event queries.
-    Projections,
     /// Several clusters that replicate to each other.
     Sites,
     /// A random choice of all features, faults and operators' mistakes.
@@ -38,7 +33,7 @@ impl What {
     /// Returns all scenarios.
     pub fn all() -> impl Iterator<Item = What> {
         use What::*;
-        let others = [Journal, Cluster, App, Bootstrap, Backup, Projections, Sites, Everything];
+        let others = [Journal, Cluster, App, Backup, Sites, Everything];
         Scenario::ALL.into_iter().map(Store).chain(others)
     }
 
@@ -49,10 +44,8 @@ impl What {
             What::Journal => "journal",
             What::Cluster => "cluster",
             What::App => "app",
-            What::Bootstrap => "bootstrap",
             What::Backup => "backup",
             What::Sites => "sites",
-            What::Projections => "projections",
             What::Everything => "everything",
         }
     }
@@ -65,12 +58,10 @@ impl What {
         match self {
             What::Store(scenario) => scenario.run(seed, None, trace),
             What::Journal => journal::run(seed, None, trace),
-            What::Cluster => cluster::run(seed, None, trace),
+            What::Cluster => cluster::run(seed, trace),
             What::App => app::run(seed, trace),
-            What::Bootstrap => bootstrap::run(seed, None, trace),
             What::Backup => backup::run(seed, None, trace),
             What::Sites => sites::run(seed, None, trace),
-            What::Projections => projections::run(seed, None, trace),
             What::Everything => everything::run(seed, None, trace),
         }
     }
@@ -99,14 +90,16 @@ impl What {
                 }
             }
             What::Journal => add!(journal::Planted::ALL, journal::run),
-            What::Cluster => add!(cluster::Planted::ALL, cluster::run),
+            // `everything` has plans of its own for the bugs of a cluster.
+            What::Cluster => {}
             // This scenario's bugs are planted in the application; see `testkit/tests/it/sim.rs`.
             What::App => {}
-            What::Bootstrap => add!(bootstrap::Planted::ALL, bootstrap::run),
             What::Backup => add!(backup::Planted::ALL, backup::run),
             What::Sites => add!(sites::Planted::ALL, sites::run),
-            What::Projections => add!(projections::Planted::ALL, projections::run),
-            What::Everything => add!(everything::Planted::ALL, everything::run),
+            What::Everything => {
+                add!(everything::Planted::ALL, everything::run);
+                add!(everything::PlantedInCluster::ALL, everything::run_with);
+            }
         }
         bugs
     }

@@ -1,4 +1,4 @@
-//! Splitting shards. The `cluster`, `backup` and `projections` scenarios also split under faults.
+//! Splitting shards. The `everything` scenario and its presets also split under faults.
 
 use std::io::Cursor;
 

@@ -1,5 +1,5 @@
 //! Fault injection for both journal-only nodes and the complete nodes of
-//! [`cluster`](super::cluster). The callers decide when to inject each fault.
+//! [`everything`](super::everything). The callers decide when to inject each fault.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -205,7 +205,10 @@ fn cut_for<N: Nodes>(world: &Arc<N>, links: Vec<(NodeId, NodeId)>, for_ms: u64) 
     let world = world.clone();
     tokio::spawn(async move {
         sleep(ms(for_ms)).await;
-        links.iter().for_each(|(from, to)| world.net().restore_link(*from, *to));
+        // Once the faults have been healed, the links may belong to a later partition.
+        if !world.is_ending() {
+            links.iter().for_each(|(from, to)| world.net().restore_link(*from, *to));
+        }
     });
 }
 
@@ -242,7 +245,7 @@ pub(crate) fn break_sessions<N: Nodes>(world: &Arc<N>, rng: &mut Rng) {
 pub(crate) fn stall<N: Nodes>(world: &Arc<N>, node: NodeId, mut rng: Rng) {
     let world = world.clone();
     tokio::spawn(async move {
-        for _ in 0..5 + rng.below(20) {
+        for _ in (0..5 + rng.below(20)).take_while(|_| !world.is_ending()) {
             world.sim(node).stall(ms(rng.below(100)));
             sleep(ms(rng.below(150))).await;
         }

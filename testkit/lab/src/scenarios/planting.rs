@@ -22,6 +22,19 @@ pub(crate) trait Bug: Copy {
 thread_local! {
     /// During [`unplanted`], whether a bug has been left out.
     static LEFT_OUT: Cell<Option<bool>> = const { Cell::new(None) };
+    static IN_SIMULATOR: Cell<Option<Simulator>> = const { Cell::new(None) };
+}
+
+/// A bug that the simulated machines or outside systems of `everything` cause.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Simulator {
+    AckBeforeFsync,
+    HandOverUnstopped,
+    SinkUnfenced,
+}
+
+pub(super) fn is_planted(bug: Simulator) -> bool {
+    IN_SIMULATOR.get() == Some(bug)
 }
 
 /// Runs a seed with the plan that exposes a bug, but without the bug. Returns `None` if the scenario
@@ -130,6 +143,14 @@ pub(super) mod inside {
 
     pub(crate) mod node {
         pub(crate) use duractor::planted::{Planted as Bug, plant};
+    }
+
+    pub(in crate::scenarios) mod simulator {
+        pub(in crate::scenarios) use super::super::Simulator as Bug;
+
+        pub(in crate::scenarios) fn plant(bug: Option<Bug>) {
+            super::super::IN_SIMULATOR.set(bug);
+        }
     }
 
     pub(crate) mod snapshot {

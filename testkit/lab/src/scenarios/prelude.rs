@@ -51,5 +51,4 @@ pub(crate) use super::macros::{commands, handler};
 pub(crate) use crate::scenarios::{
     faults::downtime_ms,
     frames::{Frame, frames, is_log},
-    splits::{has_splits, split_some},
 };

@@ -1,23 +1,12 @@
-//! Rare cases of the `cluster` scenario. Seeds drift, so each test searches for a run that passes
+//! Rare cases of locks in a cluster. Seeds drift, so each test searches for a run that passes
 //! the mark of its case.
 
-use std::collections::BTreeMap;
-
-use duractor::testing::replace_marks;
-use duractor_lab::scenarios::{
-    Report,
-    cluster::{self, Planted},
-};
+use duractor_lab::{scenarios::Report, what::What};
 
 /// Returns the report of the first seed that passes a mark.
-fn reach(mark: &str, planted: Option<Planted>) -> Report {
-    let passes = |seed| {
-        replace_marks(Some(BTreeMap::new()));
-        let report = cluster::run(seed, planted, false);
-        let is_reached = replace_marks(None).unwrap().get(mark) > Some(&0);
-        is_reached.then_some(report).inspect(|_| println!("seed {seed} passes {mark}"))
-    };
-    (0..300).find_map(passes).unwrap_or_else(|| panic!("no seed passes {mark}"))
+fn reach(mark: &str, run: impl Fn(u64) -> Report) -> Report {
+    let passes = |report: &Report| report.counts.get(mark) > Some(&0);
+    (0..300).map(run).find(passes).unwrap_or_else(|| panic!("no seed passes {mark}"))
 }
 
 mod slow {
@@ -28,7 +17,8 @@ mod slow {
     #[ignore = "slow; .ci/full runs it"]
     fn session_with_unknown_lease_waits_before_retrying() {
         // The planted bug makes the coincidence likely. A failing run hangs at the mark.
-        reach("renewal_awaited_the_clock", Some(Planted::HostedEarly));
+        let bug = What::Everything.bugs().into_iter().find(|it| it.name == "hosted-early");
+        reach("renewal_awaited_the_clock", |seed| What::Everything.run(seed, bug.as_ref(), false));
     }
 
     /// A request that is lost while a link reconnects must not leave a session waiting for a free
@@ -36,6 +26,7 @@ mod slow {
     #[test]
     #[ignore = "slow; .ci/full runs it"]
     fn lost_lock_request_is_retried() {
-        assert_eq!(reach("acquire_repeated", None).violation, None);
+        let report = reach("acquire_repeated", |seed| What::Cluster.run(seed, None, false));
+        assert_eq!(report.violation, None);
     }
 }

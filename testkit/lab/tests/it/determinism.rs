@@ -15,23 +15,12 @@ fn trace(what: What, seed: u64) -> u64 {
 }
 
 #[test]
-fn bootstrap_runs_of_a_seed_are_equal() {
-    assert_repeatable(What::Bootstrap, 100..101);
-}
-
-#[test]
 fn runs_of_a_seed_with_many_features_are_equal() {
     assert_repeatable(What::Everything, 0..1);
 }
 
 mod slow {
     use super::*;
-
-    #[test]
-    #[ignore = "slow; .ci/full runs it"]
-    fn projection_runs_of_a_seed_are_equal() {
-        assert_repeatable(What::Projections, 0..1);
-    }
 
     #[test]
     #[ignore = "slow; .ci/full runs it"]

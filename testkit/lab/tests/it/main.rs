@@ -11,7 +11,6 @@ mod determinism;
 mod input_limits;
 mod layers;
 mod pages;
-mod projections;
 mod seeds;
 mod slow;
 mod storage;

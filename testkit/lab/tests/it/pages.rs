@@ -274,7 +274,7 @@ fn catalogue_lists_detecting_scenarios() {
 #[test]
 fn fault_table_lists_exposed_bugs() {
     let (known, mut named) = (bugs(), BTreeSet::new());
-    let scenarios = ["log", "snapshot", "flips", "journal", "cluster"];
+    let scenarios = ["log", "snapshot", "flips", "journal", "everything"];
     for row in table(FAULTS, "Faults") {
         let drawn = scenarios.iter().zip(&row[2..]).filter(|(_, how)| *how == "x");
         let drawn: Vec<&str> = drawn.map(|(name, _)| *name).collect();
@@ -284,7 +284,7 @@ fn fault_table_lists_exposed_bugs() {
             named.insert(bug.to_owned());
         }
     }
-    for scenario in ["bootstrap", "backup", "projections", "sites", "everything"] {
+    for scenario in ["backup", "sites", "everything"] {
         let heading = format!("Faults in the `{scenario}` scenario");
         for row in table(FAULTS, &heading) {
             for bug in code(&row[1]) {

@@ -66,9 +66,7 @@ scenarios! {
     journal: What::Journal, 2, 20;
     cluster: What::Cluster, 1, 8;
     app: What::App, 1, 8;
-    bootstrap: What::Bootstrap, 2, 16;
     backup: What::Backup, 1, 2;
-    projections: What::Projections, 1, 4;
     sites: What::Sites, 1, 1;
     everything: What::Everything, 2, 4;
 }
@@ -211,7 +209,6 @@ fn max_seeds(what: What, bug: &Bug) -> u64 {
         (What::Store(_), _) => 100,
         (What::Journal, "ack-before-fsync" | "skip-epoch-check" | "skip-seq-check") => 40,
         (What::Journal, _) => 600,
-        (What::Cluster, _) => 700,
         _ => u64::MAX,
     }
 }

@@ -44,24 +44,26 @@ fn journal_invariants_hold() {
 #[test]
 #[ignore = "slow; .ci/full runs it"]
 fn cluster_invariants_hold() {
+    const FAULTS: &str = "crash crash_many crash_at_ack crash_loop two_votes leader_alone cut freeze \
+        hand_over restart disk_replaced leave drain log_damaged drop_pages frames_lost frames_doubled \
+        while_forming crash_in_operation sink_outage sink_error";
+    const COUNTS: &str = "writes_from_outside ring_commands_rejected deadlocks barriers_passed \
+        occurrences drains_rehearsed formed_under_faults clusters_formed writes_awaited \
+        poison_rejected events_redelivered takeovers queries_resumed";
     let mut sum = run_clean(What::Cluster, 0..24);
-    // A log is corrupted only while the cluster is fully replicated, in about one seed in twenty.
-    // Continue until that has happened.
+    let missing = |sum: &Report| {
+        let faults = FAULTS.split(' ').filter(|it| sum.faults.get(it) <= Some(&0));
+        Vec::from_iter(faults.chain(COUNTS.split(' ').filter(|it| sum.counts.get(it) <= Some(&0))))
+    };
+    // Some of these need several rare choices at once.
     for seed in 24..200 {
-        if sum.counts.contains_key("logs_rotted") {
+        if missing(&sum).is_empty() {
             break;
         }
         sum.add(&run_clean(What::Cluster, seed..seed + 1));
     }
-    let outside = sum.counts.get("asks_from_outside").copied().unwrap_or(0);
-    assert!(outside > 100, "the external client sends commands: {sum:?}");
+    assert_eq!(missing(&sum), [""; 0], "{sum:?}");
     assert!(sum.acked > 2_000 && sum.checked > 2_000, "{sum:?}");
-    assert_counted(&sum, &["cycles", "cycles_rejected", "logs_rotted"]);
-    assert_injected(&sum, &["crash", "kill", "cut", "freeze", "transfer", "disk_replaced"]);
-    assert_injected(&sum, &["leave", "restart", "crash_at_ack", "crash_loop", "two_votes"]);
-    assert_injected(&sum, &["fail_sync", "disk_damaged", "frames_lost", "frames_doubled"]);
-    let failed_syncs = ["drop_pages", "mark_clean"];
-    assert!(failed_syncs.iter().any(|kind| sum.faults.contains_key(kind)), "{sum:?}");
 }
 
 #[test]
@@ -79,29 +81,10 @@ fn app_scenario_passes() {
 
 #[test]
 #[ignore = "slow; .ci/full runs it"]
-fn at_most_one_cluster_is_formed() {
-    let sum = run_clean(What::Bootstrap, 0..16);
-    let kinds = ["partition", "crash", "crash_in_operation", "disk_replaced", "frames_lost"];
-    assert_injected(&sum, &kinds);
-    assert!(sum.counts["ready"] >= 8 && sum.counts["formed_under_faults"] >= 4, "{sum:?}");
-}
-
-#[test]
-#[ignore = "slow; .ci/full runs it"]
 fn restored_points_are_consistent() {
     let sum = run_clean(What::Backup, 0..20);
     assert_injected(&sum, &["crash", "partition", "store_outage", "store_write_late"]);
     assert_counted(&sum, &["archiver_failovers", "restores_to_a_time", "copies_without_healing"]);
-}
-
-#[test]
-#[ignore = "slow; .ci/full runs it"]
-fn read_models_equal_the_journal() {
-    let sum = run_clean(What::Projections, 0..20);
-    assert_injected(&sum, &["crash", "partition", "database_outage", "reply_lost", "poison_event"]);
-    for what in ["writes_awaited", "events_redelivered", "takeovers", "queries_resumed_on_node"] {
-        assert!(sum.counts.get(what) > Some(&0), "there were no {what}: {sum:?}");
-    }
 }
 
 #[test]

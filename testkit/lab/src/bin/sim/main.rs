@@ -26,10 +26,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// For the log and the snapshot store, each seed is one history on a simulated disk: a random load
 /// over several process lifetimes, each ending in a power failure at some disk operation, a kill or
 /// a graceful shutdown. For journal groups, each seed is a cluster with simulated disks, network
-/// and clocks, under load and injected faults. The same holds for complete nodes, with entities,
-/// singletons and membership changes. At the end, everything is read back and compared with what
-/// was acknowledged. The application is tested with `sim_test`, as users test theirs. The same seed
-/// gives the same run.
+/// and clocks, under load and injected faults. The same holds for complete nodes, with a random
+/// choice of features. At the end, everything is read back and compared with what was acknowledged.
+/// The application is tested with `sim_test`, as users test theirs. The same seed gives the same run.
 ///
 /// Exits with status 1 if a violation was found, if a planted bug was not found, if 300 or more
 /// seeds of `everything` left a supported pair of features untested (in a cluster, from 1,000
@@ -49,10 +48,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 )]
 struct Args {
     /// Scenario to run: log, snapshot, flips (bit flips in closed files), journal (groups on
-    /// several nodes), cluster (complete nodes), app (an application on complete nodes),
-    /// bootstrap (nodes that form a cluster), backup (backups and restores),
-    /// sites (standbys and multi-site entities), projections (read
-    /// models and event queries), everything (random features and operators' mistakes) or all.
+    /// several nodes), app (an application on complete nodes), everything (random features, faults
+    /// and operators' mistakes), its presets cluster (one cluster under frequent faults), backup
+    /// (backups and restores) and sites (standbys and multi-site entities), or all.
     #[arg(long, default_value = "all", value_parser = scenarios)]
     scenario: Scenarios,
     /// Number of seeds per scenario.
@@ -236,7 +234,7 @@ fn report_skipped(args: &Args, skipped: &[(What, Bug)]) {
     }
     eprintln!(
         "sim: {} bugs were skipped because they are inside the crates and this build does not \
-         include them. To include them, run:\n  cargo run --release -p duractor-testkit \
+         include them. To include them, run:\n  cargo run --release -p duractor-lab \
          --features planted --bin sim -- --planted all",
         skipped.len()
     );

@@ -6,6 +6,8 @@ use crate::prelude::*;
 
 /// A run of this many seeds must have tested every supported pair in a cluster.
 const ENOUGH_SEEDS: u64 = 1000;
+/// The number of features across one part of the table.
+const COLUMNS: usize = 10;
 
 type Counts = BTreeMap<&'static str, u64>;
 /// Selects the seeds that count: all, or those with a cluster.
@@ -15,7 +17,7 @@ pub(crate) fn is_pair(counter: &str) -> bool {
     Pair::all().iter().any(|pair| [pair.counter(), pair.cluster_counter()].contains(&counter))
 }
 
-/// Returns a pair's count, or `None` if Duractor refuses the pair.
+/// Returns a pair's count, or `None` if one cluster cannot have both features.
 fn count(pair: &Pair, counter: Counter, counts: &Counts) -> Option<u64> {
     (!pair.is_refused()).then(|| counts.get(counter(pair)).copied().unwrap_or(0))
 }
@@ -36,23 +38,30 @@ pub(crate) fn json(counter: Counter, counts: &Counts) -> Value {
     Pair::all().iter().map(|pair| (pair.counter(), value(pair))).collect()
 }
 
-/// Formats a triangle with a row for each feature, and a column for each later one.
+/// Formats a triangle with a row for each feature and a column for each later one, in several parts.
 pub(crate) fn table(counts: &Counts) -> String {
     let rows: Vec<_> = Pair::all().chunk_by(|a, b| a.names()[0] == b.names()[0]).collect();
-    let line = |title: &str, cells: Vec<String>| {
+    let columns: Vec<_> = rows[0].iter().map(|pair| pair.names()[1]).collect();
+    let line = |title: &str, cells: Vec<String>, columns: usize| {
         let cells: String = cells.iter().map(|cell| format!("{cell:>10.9}")).collect();
-        format!("\n  {title:<12}{cells:>width$}", width = 10 * rows.len())
+        format!("\n  {title:<12}{cells:>width$}", width = 10 * columns)
+    };
+    let cell = |pair| {
+        let both =
+            count(pair, Pair::cluster_counter, counts).zip(count(pair, Pair::counter, counts));
+        both.map_or("refused".into(), |(in_clusters, all)| format!("{in_clusters}/{all}"))
     };
     let mut table =
         "\n  seeds in which two features acted on the same entity, in a cluster/in all:".to_owned();
-    table += &line("", rows[0].iter().map(|pair| pair.names()[1].to_owned()).collect());
-    for row in &rows {
-        let cell = |pair| {
-            let both =
-                count(pair, Pair::cluster_counter, counts).zip(count(pair, Pair::counter, counts));
-            both.map_or("refused".into(), |(in_clusters, all)| format!("{in_clusters}/{all}"))
-        };
-        table += &line(row[0].names()[0], row.iter().map(cell).collect());
+    for part in columns.chunks(COLUMNS) {
+        table += &line("", part.iter().map(ToString::to_string).collect(), part.len());
+        for row in &rows {
+            let pairs = row.iter().filter(|pair| part.contains(&pair.names()[1]));
+            let cells: Vec<_> = pairs.map(cell).collect();
+            if !cells.is_empty() {
+                table += &line(row[0].names()[0], cells, part.len());
+            }
+        }
     }
     table
 }

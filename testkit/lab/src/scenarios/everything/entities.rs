@@ -5,6 +5,7 @@ use duractor::{
     DurableState, Replace,
     activity::{ActivityError, ActivitySettings, Attempt, Finished, Resumed, with_state},
     entities::EffectBuilder,
+    projection::ConsistencyToken,
     query::{EventQuery, PastState},
     tenant::Tenant,
     transaction::Transaction,
@@ -24,6 +25,8 @@ pub(crate) const IMPORTED: usize = DIARIES - 1;
 pub(crate) const SECRET: u64 = 0xd6e8_feb8_6659_fd80;
 /// Every write to the draft whose number is a multiple of this deletes it.
 const DISCARD_EVERY: u64 = 4;
+/// The tags, each with the divisor of the writes that have it.
+pub(crate) const TAGS: [(&str, u64); 2] = [("third", 3), ("fourth", 4)];
 pub(crate) const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The idempotency keys that an outside system has seen, each with the fields of its question.
@@ -141,7 +144,7 @@ pub(crate) const KINDS: [&str; 4] = ["kept", "trimmed", "card", "draft"];
 pub(crate) type Kept = Diary<0>;
 pub(crate) type Trimmed = Diary<1>;
 /// An entity that deletes itself every few writes, and is then used again.
-type Draft = Diary<3>;
+pub(crate) type Draft = Diary<3>;
 
 impl<const KIND: usize> EventSourced for Diary<KIND> {
     const KIND: &'static str = KINDS[KIND];
@@ -151,6 +154,10 @@ impl<const KIND: usize> EventSourced for Diary<KIND> {
 
     fn apply(entries: &mut Vec<Entry>, event: &Added) {
         entries.push(event.entry);
+    }
+
+    fn tags(&self, event: &Added) -> Vec<String> {
+        tags_of(event.entry).map(str::to_owned).collect()
     }
 
     fn settings(&self) -> EntitySettings {
@@ -271,6 +278,11 @@ pub(crate) async fn read_draft(node: &Node) -> Result<Vec<Entry>, AskError> {
     node.entity::<Draft>("draft")?.ask(Read).timeout(ASK_TIMEOUT).await
 }
 
+pub(crate) fn tags_of(entry: Entry) -> impl Iterator<Item = &'static str> {
+    let has = move |divisor| matches!(entry, Entry::Wrote(write) if write.is_multiple_of(divisor));
+    TAGS.into_iter().filter(move |(_, divisor)| has(*divisor)).map(|(tag, _)| tag)
+}
+
 /// Returns the index of a diary's kind in [`KINDS`].
 pub(crate) fn kind_of(diary: usize) -> usize {
     diary % DIARIES % 3
@@ -334,6 +346,15 @@ pub(crate) async fn add(
     })
 }
 
+/// Adds an entry, and returns the token with which a reader can wait for it.
+pub(crate) async fn add_with_token(
+    node: &Node,
+    diary: usize,
+    entry: Entry,
+) -> Result<ConsistencyToken, AskError> {
+    with_diary!(node, diary, it => Ok(it.ask(Add(entry)).timeout(ASK_TIMEOUT).with_token().await?.1))
+}
+
 /// Makes a diary take part in a transfer.
 pub(crate) fn join(
     node: &Node,
@@ -374,6 +395,18 @@ pub(crate) fn watch_state(
 pub(crate) async fn touch(node: &Node) -> Result<(), AskError> {
     let scratch = node.entity::<Draft>("scratch")?;
     scratch.ask(Add(Entry::Wrote(0))).timeout(ASK_TIMEOUT).await
+}
+
+/// Reads an entity of every shard. No transaction locks these.
+pub(crate) async fn probe(node: &Node) -> Result<(), AskError> {
+    let (map, mut shards) = (node.journal().shard_map().get(), BTreeSet::new());
+    for number in 0..4 * map.count() {
+        let probe = node.entity::<Draft>(&format!("probe-{number}"))?;
+        if shards.insert(map.of(probe.id())) {
+            probe.ask(Read).timeout(ASK_TIMEOUT).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the query for the entries of one event-sourced kind.

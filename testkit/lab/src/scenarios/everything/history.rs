@@ -19,6 +19,20 @@ pub(crate) enum Write {
     Draft(u64),
 }
 
+impl Write {
+    /// Returns the write that adds an entry, unless the cluster adds it by itself.
+    pub(crate) fn of(entry: Entry) -> Option<Self> {
+        match entry {
+            Entry::Wrote(write)
+            | Entry::Called(write)
+            | Entry::Started(write)
+            | Entry::Sent { write, .. } => Some(Self::Entry(write)),
+            Entry::Joined(transfer) => Some(Self::Transfer(transfer)),
+            Entry::Took { .. } | Entry::Answered(_) | Entry::Consumed(_) => None,
+        }
+    }
+}
+
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Request {
     /// The diary that gets an entry.
@@ -91,13 +105,14 @@ impl Contents {
     }
 
     /// Returns a delivery that was sent but not applied. Fails if an entry is doubled, or was
-    /// delivered without having been sent.
+    /// delivered out of order or without having been sent.
     pub(crate) fn undelivered(&self) -> Checked<Option<u64>> {
         let mut seen = BTreeSet::new();
         if let Some((diary, entry)) = self.entries().find(|it| !seen.insert(*it)) {
             return violated(format!("A: diary {diary} has {entry:?} twice"));
         }
         let lacks = |diary, entry| !self.is_erased(diary) && !seen.contains(&(diary, entry));
+        self.check_delivery_order()?;
         let mut undelivered = None;
         for (diary, entry) in self.entries() {
             match entry {
@@ -126,6 +141,26 @@ impl Contents {
             }
         }
         Ok(undelivered)
+    }
+
+    /// Checks that each diary has taken the deliveries of each sender in the order of sending.
+    fn check_delivery_order(&self) -> Checked {
+        let mut pairs = BTreeMap::<_, [Vec<u64>; 2]>::new();
+        for (diary, entry) in self.entries() {
+            match entry {
+                Entry::Sent { write, from, to } => {
+                    pairs.entry((from, to)).or_default()[0].push(write)
+                }
+                Entry::Took { write, from } => {
+                    pairs.entry((from, diary)).or_default()[1].push(write)
+                }
+                _ => {}
+            }
+        }
+        let mut readable = pairs.iter().filter(|((from, _), _)| !self.is_erased(*from));
+        readable.try_for_each(|((from, to), [sent, taken])| {
+            check_prefix(&format!("the deliveries from diary {from} to {to}"), taken, sent)
+        })
     }
 
     /// Returns a record that has not taken effect, given the numbers that were sent to each diary.
@@ -212,18 +247,18 @@ impl History {
     ) -> Checked<BTreeSet<Write>> {
         let mut present: BTreeSet<_> = found.transfers().into_keys().map(Write::Transfer).collect();
         let mut joined = BTreeSet::new();
+        // For each diary, when the last of its entries so far was requested.
+        let mut latest = BTreeMap::new();
         for (diary, entry) in found.entries() {
-            let write = match entry {
-                Entry::Wrote(write)
-                | Entry::Called(write)
-                | Entry::Started(write)
-                | Entry::Sent { write, .. } => Write::Entry(write),
-                Entry::Joined(transfer) => Write::Transfer(transfer),
-                Entry::Took { .. } | Entry::Answered(_) | Entry::Consumed(_) => continue,
-            };
-            if self.writes.get(&write).is_none_or(|request| request.diary != Some(diary)) {
+            let Some(write) = Write::of(entry) else { continue };
+            let Some(request) = self.writes.get(&write).filter(|it| it.diary == Some(diary)) else {
                 return violated(format!("A: diary {diary} has {entry:?} of another history"));
+            };
+            let latest = latest.entry(diary).or_insert(request.began);
+            if request.acked.is_some_and(|acked| acked < *latest) {
+                return violated(format!("L: diary {diary} has {entry:?} after a later write"));
             }
+            *latest = request.began.max(*latest);
             let set = if let Entry::Joined(_) = entry { &mut joined } else { &mut present };
             set.insert(write);
         }

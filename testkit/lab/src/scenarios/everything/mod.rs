@@ -19,33 +19,39 @@ mod history;
 mod names;
 mod plan;
 mod planted;
+mod planted_in_clusters;
 mod prelude;
 mod run;
 mod store;
 mod swarm;
 
+use duractor::testing::replace_marks;
 use duractor_testkit::__private::replaying::Replaying;
 use futures_util::{future::try_join, stream::FuturesUnordered};
 
 use self::{
     plan::Plan,
     run::Run,
-    swarm::{Client, Step, Swarm},
+    swarm::{Client, RECOVERY, Step, Swarm},
 };
-use super::{
-    deployment::{Deployment, RECOVERY, simulate_with_marks},
-    seed::run_seed,
-};
+use super::{rare, seed, seed::run_seed};
 use crate::scenarios::prelude::*;
 
 pub(crate) use self::plan::Preset;
-pub use self::{names::Pair, planted::Planted};
+pub use self::{names::Pair, planted::Planted, planted_in_clusters::PlantedInCluster};
 
 /// Runs one seed. If `trace` is set, prints a trace to standard error.
 #[must_use]
 pub fn run(seed: u64, bug: Option<Planted>, trace: bool) -> Report {
     let expose = |plan: &mut Plan| bug.into_iter().for_each(|bug| bug.expose(plan));
     run_seed("everything", seed, bug, trace, || simulate(seed, Preset::Everything, trace, expose))
+}
+
+/// Runs one seed with a bug that needs no mistake.
+#[must_use]
+pub fn run_with(seed: u64, bug: PlantedInCluster, trace: bool) -> Report {
+    let run = || simulate(seed, Preset::Everything, trace, |plan| bug.expose(plan));
+    run_seed("everything", seed, Some(bug), trace, run)
 }
 
 /// Runs one seed of a preset. `adjust` can change the plan that was drawn.
@@ -55,7 +61,8 @@ pub(crate) fn simulate(
     trace: bool,
     adjust: impl FnOnce(&mut Plan),
 ) -> Report {
-    simulate_with_marks(seed, async |rng| {
+    let scenario = async |mut rng: Rng| {
+        let rng = &mut rng;
         let mut plan = Plan::draw(preset, rng);
         plan.is_redundant = preset == Preset::Everything && seed % 8 == 7;
         plan.always_replays = seed.is_multiple_of(3);
@@ -72,8 +79,16 @@ pub(crate) fn simulate(
         };
         finish_worlds(&swarm).await;
         run.recorder.add("virtual_ms", run.recorder.elapsed().as_millis() as u64);
-        (run.report(swarm.began_as_cluster()), checked)
-    })
+        let report = run.report(swarm.began_as_cluster());
+        Report { violation: report.violation.clone().or(checked.err()), ..report }
+    };
+    replace_marks(Some(BTreeMap::new()));
+    let mut report = match preset {
+        Preset::Everything | Preset::Cluster => rare::with(seed, || seed::simulate(seed, scenario)),
+        Preset::Backup | Preset::Sites => seed::simulate(seed, scenario),
+    };
+    report.counts.extend(replace_marks(None).unwrap_or_default());
+    report
 }
 
 async fn play(swarm: &Swarm, rng: &mut Rng) -> Checked {
@@ -81,7 +96,7 @@ async fn play(swarm: &Swarm, rng: &mut Rng) -> Checked {
     world.set_up(rng.below(swarm.load_ms())).await?;
     Client::new(swarm, rng.fork()).write_secrets().await?;
     for load in 0..swarm.run.plan.loads_ms.len() {
-        swarm.state().load = load;
+        swarm.begin_load(load);
         run_load(swarm, rng).await?;
         swarm.check_present().await?;
         for (name, feature) in &swarm.features {
@@ -106,8 +121,6 @@ async fn play(swarm: &Swarm, rng: &mut Rng) -> Checked {
 /// Runs the features' workloads and operators beside each other, and then heals all faults.
 async fn run_load(swarm: &Swarm, rng: &mut Rng) -> Checked {
     swarm.run.recorder.log_step(94, || "a load begins".into());
-    swarm.state().is_ending = false;
-    swarm.extend_faults(swarm.load_ms());
     let features = || swarm.features.iter().map(|(_, feature)| feature);
     let workloads = all(features().map(|feature| feature.work(swarm, rng.fork())));
     let operators = all(features().map(|feature| feature.operate(swarm, rng.fork())));
@@ -116,7 +129,7 @@ async fn run_load(swarm: &Swarm, rng: &mut Rng) -> Checked {
         while swarm.has_faults() {
             swarm.step().await;
         }
-        swarm.state().is_ending = true;
+        swarm.run.set_ending(true);
         Ok(())
     };
     let Ok(ended) = timeout(10 * RECOVERY, try_join(workloads, end)).await else {
@@ -124,6 +137,7 @@ async fn run_load(swarm: &Swarm, rng: &mut Rng) -> Checked {
     };
     ended?;
     swarm.worlds().iter().for_each(|world| world.heal());
+    swarm.check_available().await?;
     for world in swarm.worlds() {
         world.until_whole().await?;
     }

@@ -12,13 +12,22 @@ named_enum! {
         Sites = "sites",
         Splits = "splits",
         Tenants = "tenants",
+        Clients = "clients",
+        Reminders = "reminders",
         Transactions = "transactions",
         Deliveries = "deliveries",
         Activities = "activities",
         Workflows = "workflows",
         Watches = "watches",
         Actors = "actors",
+        Locks = "locks",
+        Barriers = "barriers",
+        Singletons = "singletons",
+        Leader = "leader",
+        Schedules = "schedules",
+        Bootstrap = "bootstrap",
         Postgres = "postgres",
+        Queries = "queries",
         ReadModels = "read_models",
         Export = "export",
         Erasure = "erasure",
@@ -26,6 +35,7 @@ named_enum! {
         Restores = "restores",
         Encryption = "encryption",
         Tier = "tier",
+        Maintenance = "maintenance",
         /// The machines themselves. Every seed has them, so they are in no pair.
         Nodes = "nodes",
         Witness = "witness",
@@ -43,11 +53,11 @@ impl Name {
         Self::ALL.iter().copied().filter(|name| *name != Self::Nodes)
     }
 
-    /// Returns whether Duractor refuses to run both features in one cluster.
+    /// Returns whether one cluster cannot have both features.
     pub(crate) fn excludes(self, other: Self) -> bool {
-        const REFUSED: &[[Name; 2]] =
-            &[[Name::Postgres, Name::Tier], [Name::Postgres, Name::Witness]];
-        REFUSED.contains(&[self, other]) || REFUSED.contains(&[other, self])
+        // A cluster whose journal is a database has no log to tier and no votes, and is not formed.
+        let needs_log = |it| matches!(it, Self::Tier | Self::Witness | Self::Bootstrap);
+        (self == Self::Postgres && needs_log(other)) || (other == Self::Postgres && needs_log(self))
     }
 }
 
@@ -94,7 +104,7 @@ impl Pair {
         &self.cluster_counter
     }
 
-    /// Returns whether Duractor refuses to run both features in one cluster.
+    /// Returns whether one cluster cannot have both features.
     #[must_use]
     pub fn is_refused(&self) -> bool {
         self.features[0].excludes(self.features[1])

@@ -10,9 +10,9 @@ pub(crate) use super::{
     plan::{Fault, Preset, STANDALONE},
     run::Run,
     store::Bucket,
-    swarm::{Client, FIRST, Feature, Layout, Mistake, Step, Swarm, World, mistake},
+    swarm::{Client, FIRST, Feature, Layout, Mistake, RECOVERY, Step, Swarm, World, mistake},
 };
-pub(crate) use crate::scenarios::{deployment::Deployment, prelude::*};
+pub(crate) use crate::scenarios::prelude::*;
 
 /// Sleeps for a number of milliseconds.
 pub(crate) async fn wait(ms: u64) {

@@ -245,13 +245,13 @@ impl Store for Client {
     }
 
     fn list(&self, dir: &str, after: &str) -> BoxStream<'static, Result<String, StoreError>> {
-        let (after, location) = (after.to_owned(), self.location);
+        let (after, from, location) = (after.to_owned(), after.to_owned(), self.location);
         let own = move |name: String| match location {
             Some(it) => (location_of(&name) == it).then(|| name.replace(&format!("@{it}"), "")),
             None => Some(name),
         };
         let listed = self.send(("list", dir), move |store, dir| {
-            store.list(&dir, "").try_collect::<Vec<_>>().boxed()
+            store.list(&dir, &from).try_collect::<Vec<_>>().boxed()
         });
         // The order of a listing is unspecified. A location's suffix must not affect `after`.
         let select = move |names: Vec<String>| {

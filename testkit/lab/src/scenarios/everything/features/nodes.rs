@@ -1,15 +1,38 @@
 //! The machines, which every seed has: the basic clients, the nodes' faults, and mistakes with
 //! disks and data directories.
 //!
-//! A cluster survives as many failures as its status claims.
+//! A cluster survives as many failures as its status claims, and no intact disk loses an entry.
 
 use futures_util::future::try_join3;
 
 use super::super::prelude::*;
-use crate::scenarios::deployment::NodeFault;
 
 /// How long the status may take to notice a fault.
 const STATUS_DELAY_MS: u64 = 5_000;
+
+/// The faults of any node, and those that need several. One that is listed twice is twice as likely.
+const OF_NODE: &[Fault] = {
+    use Fault::*;
+    &[Crash, Crash, Restart, SlowDisk, Skew, Overload, CrashAtAck, CrashLoop, Stalls, FailSync]
+};
+const OF_CLUSTER: &[Fault] = {
+    use Fault::*;
+    &[
+        Partition,
+        Partition,
+        Freeze,
+        HandOver,
+        HandOver,
+        HandOver,
+        LostDisk,
+        CrashMany,
+        TwoVotes,
+        LeaderAlone,
+        Cut,
+        Break,
+        Congestion,
+    ]
+};
 
 pub(crate) struct Nodes;
 
@@ -40,6 +63,10 @@ impl Feature for Nodes {
     fn check<'a>(&'a self, swarm: &'a Swarm, mut rng: Rng) -> Step<'a> {
         Box::pin(async move {
             let world = swarm.primary();
+            // Some of the later mistakes do leave a directory unusable.
+            if swarm.state().load == 0 {
+                check_nothing_set_aside(&world)?;
+            }
             if world.ids().len() < 3
                 || swarm.run.plan.preset != Preset::Everything
                 || rng.chance(0.8)
@@ -63,45 +90,70 @@ async fn inject_faults(swarm: &Swarm, mut rng: Rng) -> Checked {
     let rate = run.plan.fault_rate / if swarm.has(Name::Sites) { 2.0 } else { 1.0 };
     while swarm.step().await {
         if swarm.has_faults() && rng.chance(rate) {
-            inject(&swarm.any_world(&mut rng), &mut rng);
+            let world = swarm.any_world(&mut rng);
+            check_no_lost_entries(&world)?;
+            inject(&world, &mut rng);
         }
     }
-    if run.injects(Fault::AllCrash, 0.15, &mut rng) {
+    let chance = if run.plan.preset == Preset::Cluster { 1.0 } else { 0.15 };
+    if run.injects(Fault::AllCrash, chance, &mut rng) {
         let world = swarm.primary();
-        world.ids().into_iter().for_each(|id| world.stop(id, Stop::Crashed));
+        let (graceful, abrupt): (Vec<_>, _) =
+            world.ids().into_iter().partition(|_| rng.chance(0.3));
+        join_all(graceful.into_iter().map(|id| world.shut_down(id))).await;
+        for id in abrupt {
+            world.stop(id, if rng.chance(0.3) { Stop::Killed } else { Stop::Crashed });
+        }
     }
     Ok(())
 }
 
-/// Injects one random fault, if the seed has that kind.
+/// Injects one of the seed's kinds of faults.
 fn inject(world: &Arc<World>, rng: &mut Rng) {
     // The leader runs the archiver and the sites' tasks, so it gets more of the faults.
     let leader = world.leader().filter(|_| rng.chance(0.4));
     let node = leader.map_or_else(|| world.any_node(rng), |process| process.node);
-    let other = world.other_than(node, rng);
-    let (run, away_ms) = (&world.run, downtime_ms(rng));
-    if run.injects(Fault::Overload, 0.15, rng) {
-        return world.place(node).sim().exhaust_memory(Duration::from_millis(rng.below(400)));
-    }
-    let (kind, fault) = match rng.below(if other == node { 5 } else { 12 }) {
-        0 | 1 => (Fault::Crash, NodeFault::Crash),
-        2 => (Fault::Restart, NodeFault::Restart),
-        3 => (Fault::SlowDisk, NodeFault::SlowDisk),
-        4 if run.plan.skew_ms > 0 && run.injects(Fault::Skew, 1.0, rng) => {
-            let ms = rng.below(2 * run.plan.skew_ms + 1) as i64 - run.plan.skew_ms as i64;
-            return world.place(node).sim().set_skew_ms(ms);
-        }
-        5 | 6 => (Fault::Partition, NodeFault::Partition(rng.chance(0.6).then_some(other))),
-        7 => (Fault::Freeze, NodeFault::Freeze),
-        8..=10 => (Fault::HandOver, NodeFault::HandOver),
-        // One of two nodes does not continue if it also restarts before it has taken over.
-        11 if world.has(Name::Witness) => return,
-        11 if world.is_whole() && rng.chance(0.5) => (Fault::LostDisk, NodeFault::LostDisk),
-        _ => return,
+    let of_cluster = if world.ids().len() > 1 { OF_CLUSTER } else { &[] };
+    let mut kinds = [OF_NODE, of_cluster].concat();
+    kinds.retain(|kind| world.run.plan.faults.contains(kind));
+    // One of two nodes does not continue if it also restarts before it has taken over.
+    let can_lose_disk = || {
+        !world.has(Name::Witness) && !world.is_changing.load(Ordering::Relaxed) && world.is_whole()
     };
-    if run.plan.faults.contains(&kind) {
-        world.inject(fault, node, away_ms, rng);
+    match rng.pick(&kinds) {
+        Some(Fault::LostDisk) if !can_lose_disk() => {}
+        Some(fault) => world.inject(*fault, node, downtime_ms(rng), rng),
+        None => {}
     }
+}
+
+/// Invariant A: a disk keeps what it has acknowledged unless it is corrupted. The leader repairs such a
+/// loss, so no other check may reveal it.
+fn check_no_lost_entries(world: &World) -> Checked {
+    let is_sound = |member: &&Member| {
+        world.cluster(member.node).is_some_and(|cluster| cluster.me() == **member)
+            && !world.place(member.node).sim().disk().has_flipped_bits()
+    };
+    for cluster in world.clusters() {
+        for shard in cluster.shard_map().shards() {
+            if let Some(member) = cluster.groups().group(shard).forgetful.iter().find(is_sound) {
+                return violated(format!("A: {member} has lost acknowledged entries of {shard}"));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// A node that considers its log damaged rejoins as a new member, which would hide a false alarm.
+fn check_nothing_set_aside(world: &World) -> Checked {
+    for id in world.ids() {
+        let disk = world.place(id).sim().disk().clone();
+        let has_set_aside = disk.files().iter().any(|it| it.0.starts_with("/data.damaged-1"));
+        if has_set_aside && !disk.has_flipped_bits() {
+            return violated(format!("S: node {id} has set an intact log aside"));
+        }
+    }
+    Ok(())
 }
 
 /// Kills a node if any node's status says that the cluster survives that, and expects writes to

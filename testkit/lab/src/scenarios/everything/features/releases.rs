@@ -8,7 +8,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use duractor::schema::StoredName;
 
 use super::super::{entities::ASK_TIMEOUT, prelude::*};
-use crate::scenarios::deployment::NodeFault;
 
 const KEYS: u64 = 3;
 
@@ -157,7 +156,7 @@ impl Feature for Releases {
                 world.count(if is_new { "rollouts" } else { "rollbacks" });
                 for node in world.ids() {
                     swarm.extend_faults(300);
-                    world.inject(NodeFault::Restart, node, 10, &mut rng);
+                    world.inject(Fault::Restart, node, 10, &mut rng);
                     wait(300).await;
                 }
             }

@@ -233,8 +233,7 @@ async fn retry_late(swarm: &Swarm, rng: &mut Rng) -> Checked {
         }
         Ok(())
     };
-    let set_skew =
-        |ms| world.ids().into_iter().for_each(|id| world.place(id).sim().set_skew_ms(ms));
+    let set_skew = |ms| world.ids().into_iter().for_each(|id| world.set_skew(id, ms));
     let steps = swarm.run.injects(Fault::ClockStep, 0.5, rng);
     if steps {
         set_skew(STEP_MS);
@@ -264,7 +263,8 @@ impl Requests {
     async fn run_bad_release(&self, swarm: &Swarm, rng: &mut Rng) -> Checked {
         let (world, client) = (swarm.primary(), Client::new(swarm, rng.fork()));
         let polls = [Name::Sites, Name::Backups, Name::Postgres, Name::Brokers, Name::Tier];
-        let is_cheap = world.is_standalone() && !polls.iter().any(|name| swarm.has(*name));
+        let is_busy = swarm.has(Name::Schedules) || polls.iter().any(|name| swarm.has(*name));
+        let is_cheap = world.is_standalone() && !is_busy;
         let promised = [(); 2].map(|()| client.number());
         self.is_broken.store(true, Relaxed);
         let promise =

@@ -4,7 +4,6 @@ use super::{
     super::prelude::*,
     restoring::{self, Point},
 };
-use crate::scenarios::deployment::RECOVERY;
 
 pub(crate) struct Restores;
 

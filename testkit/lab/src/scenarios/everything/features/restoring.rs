@@ -8,7 +8,6 @@ use duractor::restore::{RestoreTarget, Restorer};
 use duractor_backup::{Backup, BackupError, BackupStatus, Catalog, Location, Target};
 
 use super::super::prelude::*;
-use crate::scenarios::deployment::RECOVERY;
 
 const DIR: &str = "/data";
 /// The archiver moves a point forward by a millisecond if the previous one has the same time.

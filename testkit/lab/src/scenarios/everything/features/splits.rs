@@ -15,7 +15,13 @@ impl Feature for Splits {
         Box::pin(async move {
             wait(rng.below(swarm.load_ms() / 2)).await;
             let world = swarm.any_world(&mut rng);
-            world.split_some(Some(rng.next_u64()), swarm.load_ms() / 2).await;
+            let count = 1 + rng.below(3);
+            let mut at_ms = 0;
+            let splits = (0..count).map(|_| {
+                at_ms += rng.below(swarm.load_ms() / 2 / count);
+                split(&world, at_ms, rng.fork())
+            });
+            join_all(splits).await;
             Ok(())
         })
     }
@@ -28,4 +34,17 @@ impl Feature for Splits {
         }
         Box::pin(async { Ok(()) })
     }
+}
+
+/// Asks a random node to split a shard after a delay. A split that fails may happen too.
+async fn split(world: &World, after_ms: u64, mut rng: Rng) {
+    wait(after_ms).await;
+    let shard = world.any_shard(&mut rng);
+    let split = async |node: &Node| match node.cluster() {
+        Some(cluster) => cluster.split(shard, "growth").await.map_err(|it| it.to_string()),
+        None => Err("a standalone node cannot split".to_owned()),
+    };
+    let outcome = world.ask_on(world.any_node(&mut rng), split).await;
+    world.log_step(71, || format!("the split of {shard}: {outcome:?}"));
+    world.run.recorder.add("splits", u64::from(outcome.is_ok()));
 }

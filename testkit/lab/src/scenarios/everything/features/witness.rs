@@ -9,7 +9,6 @@ use duractor::{
 };
 
 use super::super::prelude::*;
-use crate::scenarios::deployment::NodeFault;
 
 const SECOND: NodeId = NodeId(2);
 /// Several times as long as a takeover needs, apart from the wait for the other node's seat to expire.
@@ -143,7 +142,7 @@ impl Feature for Witness {
                 {
                     let node = world.any_node(&mut rng);
                     if rng.chance(0.5) {
-                        world.inject(NodeFault::Crash, node, away_ms, &mut rng);
+                        world.inject(Fault::Crash, node, away_ms, &mut rng);
                     } else {
                         world.partition(node, None, away_ms);
                     }
@@ -174,7 +173,7 @@ impl Feature for Witness {
     fn check<'a>(&'a self, swarm: &'a Swarm, _: Rng) -> Step<'a> {
         Box::pin(async move {
             until_protected(&swarm.primary()).await?;
-            swarm.run.acted(Name::Witness, (0..swarm.diaries()).map(entities::id_of));
+            swarm.acted_on_all(Name::Witness);
             Ok(())
         })
     }

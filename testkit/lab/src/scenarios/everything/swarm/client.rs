@@ -6,8 +6,10 @@ use super::{
         history::{Request, Write},
     },
     Swarm,
+    calls::RECOVERY,
+    world::World,
 };
-use crate::scenarios::{deployment::RECOVERY, prelude::*};
+use crate::scenarios::prelude::*;
 
 /// The longest pause between two writes of a client.
 const PAUSE_MS: u64 = 50;
@@ -50,9 +52,7 @@ impl<'a> Client<'a> {
 
     /// Returns the number for a new entry.
     pub(crate) fn number(&self) -> u64 {
-        let mut state = self.swarm.state();
-        state.last_write += 1;
-        state.last_write
+        self.swarm.number()
     }
 
     /// Attempts a write on a random node, and returns whether it was acknowledged.
@@ -62,13 +62,25 @@ impl<'a> Client<'a> {
         diary: Option<usize>,
         call: impl AsyncFnOnce(&Node) -> Result<(), E>,
     ) -> bool {
+        let redirected = self.swarm.state().redirected.clone();
+        let world = redirected.unwrap_or_else(|| self.swarm.primary());
+        let node = world.any_node(&mut self.rng);
+        self.record(&world, write, diary, world.ask_on(node, call)).await
+    }
+
+    /// Awaits an attempt of a write to a deployment, and returns whether it was acknowledged.
+    pub(crate) async fn record(
+        &self,
+        world: &Arc<World>,
+        write: Write,
+        diary: Option<usize>,
+        attempt: impl Future<Output = Result<(), String>>,
+    ) -> bool {
         let (swarm, run) = (self.swarm, &self.swarm.run);
-        let redirected = swarm.state().redirected.clone();
-        let world = redirected.unwrap_or_else(|| swarm.primary());
         let request = Request { diary, began: run.now(), acked: None };
         let request = *swarm.state().present.writes.entry(write).or_insert(request);
         *swarm.state().attempts.entry(world.number).or_default() += 1;
-        let outcome = world.ask_on(world.any_node(&mut self.rng), call).await;
+        let outcome = attempt.await;
         *swarm.state().attempts.entry(world.number).or_default() -= 1;
         let text = || format!("{write:?} to {diary:?}: {outcome:?}");
         world.log_step(u64::from(outcome.is_ok()), text);
@@ -79,6 +91,7 @@ impl<'a> Client<'a> {
                 .writes
                 .insert(write, Request { acked: Some(run.now()), ..request });
             run.recorder.update(|report| report.acked += 1);
+            world.acknowledged();
         } else {
             swarm.state().abandoned = Some(Instant::now());
         }
@@ -87,8 +100,14 @@ impl<'a> Client<'a> {
 
     /// Attempts to add a new entry to a diary.
     pub(crate) async fn add(&mut self, diary: usize, entry: impl Fn(u64) -> Entry) -> bool {
-        let number = self.number();
-        let add = async |node: &Node| entities::add(node, diary, entry(number), None).await;
+        let (swarm, number) = (self.swarm, self.number());
+        let add = async |node: &Node| {
+            let added = swarm.run.checked(entities::add(node, diary, entry(number), None)).await;
+            if added.as_ref().is_err_and(|error| error.commit_status() == CommitStatus::None) {
+                swarm.state().rejected.insert(entry(number));
+            }
+            added
+        };
         self.attempt(Write::Entry(number), Some(diary), add).await
     }
 

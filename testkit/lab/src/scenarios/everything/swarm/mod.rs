@@ -1,25 +1,30 @@
 //! The trait that each feature implements, and the state of a seed that features work on.
 
+mod calls;
 mod client;
+mod faults;
 mod world;
 
 use duractor::config::Config;
 use futures_util::future::{LocalBoxFuture, ready};
 
 pub(crate) use self::{
+    calls::RECOVERY,
     client::Client,
-    world::{Layout, World},
+    world::{Era, Layout, World},
 };
 use super::{
-    entities::DIARIES,
+    entities::{self, DIARIES, Entry},
     history::{Bounds, Contents, History, Write},
     names::Name,
     plan::STANDALONE,
     run::Run,
 };
-use crate::scenarios::{deployment::Deployment, prelude::*};
+use crate::scenarios::prelude::*;
 
 pub(crate) const FIRST: NodeId = NodeId(1);
+/// Invariant V: the time limit for entities and the leader to reply once all faults are healed.
+pub(crate) const AVAILABLE_WITHIN: Duration = Duration::from_secs(10);
 /// The interval at which faults are drawn.
 const STEP: Duration = Duration::from_millis(25);
 
@@ -67,6 +72,11 @@ pub(crate) trait Feature: Send + Sync {
     /// Adds to the application of a starting process.
     fn register(&self, world: &World, process: &Process, builder: NodeBuilder) -> NodeBuilder {
         builder
+    }
+
+    /// Starts the empty nodes of a new deployment, if the feature has its own way to do that.
+    fn form<'a>(&'a self, world: &'a Arc<World>) -> Option<Step<'a>> {
+        None
     }
 
     fn started(&self, world: &Arc<World>, process: &Arc<Process>, node: &Node) {}
@@ -145,14 +155,17 @@ pub(crate) struct State {
     pub(crate) unsafe_writes: BTreeSet<Write>,
     /// The number of the load that runs or ran last, from 0.
     pub(crate) load: usize,
-    pub(crate) is_ending: bool,
+    /// The number of histories that had ended when that load began.
+    forks_before_load: usize,
+    /// The entries whose only attempt failed with an error that promises no effect.
+    pub(crate) rejected: BTreeSet<Entry>,
     /// The deployments whose database has failed over, each with its lineage at that time.
     pub(crate) failovers: Vec<(Arc<World>, Option<u64>)>,
     /// When the faults of the current load end.
     pub(crate) faults_until: Option<Instant>,
     /// When a client last gave up on a write.
     pub(crate) abandoned: Option<Instant>,
-    last_write: u64,
+    last_number: u64,
     /// The numbers of the records that a broker has for each diary.
     pub(crate) records: BTreeMap<usize, Vec<u64>>,
     pub(crate) deferred: Vec<Deferred>,
@@ -172,7 +185,26 @@ impl Swarm {
     }
 
     pub(crate) fn is_ending(&self) -> bool {
-        self.state().is_ending
+        self.run.is_ending()
+    }
+
+    pub(crate) fn begin_load(&self, load: usize) {
+        let forks = self.forks();
+        (self.state().load, self.state().forks_before_load) = (load, forks);
+        self.run.set_ending(false);
+        self.extend_faults(self.load_ms());
+    }
+
+    /// Returns a new number, which is higher than all earlier ones.
+    pub(crate) fn number(&self) -> u64 {
+        let mut state = self.state();
+        state.last_number += 1;
+        state.last_number
+    }
+
+    /// Records that a feature has acted on a whole deployment, and so on all of its diaries.
+    pub(crate) fn acted_on_all(&self, feature: Name) {
+        self.run.acted(feature, (0..self.diaries()).map(entities::id_of));
     }
 
     /// Injects faults for at least this much longer.
@@ -214,8 +246,10 @@ impl Swarm {
         let nodes = plan.sizes[rng.index(plan.sizes.len())];
         let shards = 1 + rng.below(4) as u16;
         // The fourth node has no replica of shard 0.
-        let nodes = if (nodes, shards) == (3, 4) && plan.has(Name::Splits) { 4 } else { nodes };
+        let wants_fourth = plan.has(Name::Splits) || plan.has(Name::Maintenance);
+        let nodes = if (nodes, shards) == (3, 4) && wants_fourth { 4 } else { nodes };
         let mut layout = Layout::new(nodes, shards, plan.features.clone());
+        layout.net = plan.network(rng);
         self.features.iter().for_each(|(_, feature)| feature.deploy(&mut layout, rng));
         layout
     }
@@ -228,6 +262,7 @@ impl Swarm {
             matches!(
                 name,
                 Name::Deliveries
+                    | Name::Reminders
                     | Name::Activities
                     | Name::Requests
                     | Name::Releases
@@ -311,6 +346,22 @@ impl Swarm {
         self.state().past.len()
     }
 
+    /// Returns whether a history has ended since the last load began, and with it some of its writes.
+    pub(crate) fn has_forked(&self) -> bool {
+        let state = self.state();
+        state.past.len() > state.forks_before_load
+    }
+
+    /// Invariant V: soon after the faults are healed, all shards reply through every node.
+    pub(crate) async fn check_available(&self) -> Checked {
+        // A site waits for its peers, and a node beside a witness for the other's seat.
+        let must_wait = self.has(Name::Sites) || self.has(Name::Witness);
+        if must_wait {
+            return Ok(());
+        }
+        self.primary().retry_on_all(AVAILABLE_WITHIN, "the shards", entities::probe).await
+    }
+
     /// Reads a deployment's entities.
     pub(crate) async fn read(&self, world: &World) -> Checked<Contents> {
         let read = async |node: &Node| Contents::read(node, self.diaries()).await;
@@ -343,7 +394,10 @@ impl Swarm {
     /// Checks that the primary has every acknowledged write, and remembers its states.
     pub(crate) async fn check_present(&self) -> Checked {
         let contents = self.settled(&self.primary()).await?;
-        let present = &mut self.state().present;
+        let State { present, rejected, .. } = &mut *self.state();
+        if let Some((diary, entry)) = contents.entries().find(|it| rejected.contains(&it.1)) {
+            return violated(format!("A: {entry:?} was rejected, but diary {diary} has it"));
+        }
         let writes = present.check_writes(&contents, Bounds::ALL)?;
         self.run.recorder.update(|report| report.checked += writes.len() as u64);
         // What was read once must not change either.

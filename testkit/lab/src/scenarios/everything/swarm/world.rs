@@ -3,7 +3,7 @@
 use std::sync::{Weak, atomic::Ordering::Relaxed};
 
 use duractor::{
-    cluster::Cluster,
+    cluster::{Cluster, balance::Rules},
     config::{Config, Loader},
 };
 use duractor_backup::Backup;
@@ -13,13 +13,14 @@ use super::{
     Feature,
 };
 use crate::scenarios::{
-    deployment::{CALL_TIMEOUT, Deployment},
+    planting::{Simulator, is_planted},
     prelude::*,
+    storage,
     threads::Threads,
 };
 
 /// What the operator sets up for a deployment. A change applies to the processes that start later.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct Layout {
     /// The number of nodes, or [`STANDALONE`].
     pub(crate) nodes: u32,
@@ -27,6 +28,11 @@ pub(crate) struct Layout {
     pub(crate) features: BTreeSet<Name>,
     /// Settings beyond the basic ones.
     pub(crate) config: BTreeMap<&'static str, String>,
+    /// Settings that differ between the nodes.
+    pub(crate) node_config: BTreeMap<NodeId, Vec<(&'static str, String)>>,
+    pub(crate) net: NetConfig,
+    /// The rules for moving leaderships by load, in place of the configured ones.
+    pub(crate) rules: Option<Rules>,
     /// Where the nodes back up to.
     pub(crate) bucket: Option<Arc<Bucket>>,
     /// The number of the site that this is.
@@ -37,10 +43,13 @@ pub(crate) struct Layout {
 
 impl Layout {
     pub(crate) fn new(nodes: u32, shards: u16, features: BTreeSet<Name>) -> Self {
-        let config = BTreeMap::new();
-        Self { nodes, shards, features, config, bucket: None, site: None, is_scratch: false }
+        Self { nodes, shards, features, ..Self::default() }
     }
 }
+
+/// A deployment, and the number of times that it has been halted. An operator may have taken it back
+/// to an earlier state at any of those, so its fencing tokens are comparable only within an era.
+pub(crate) type Era = (usize, u32);
 
 pub(crate) struct World {
     pub(crate) run: Arc<Run>,
@@ -54,7 +63,12 @@ pub(crate) struct World {
     /// While a node is allowed to refuse to start, the errors of those that did.
     refusals: Mutex<Option<Vec<String>>>,
     /// Counts the calls, which go to the nodes in turn.
-    calls: AtomicU32,
+    pub(super) calls: AtomicU32,
+    halts: AtomicU32,
+    /// Set while all nodes are to lose power at the next acknowledgement.
+    pub(super) crash_at_ack: Mutex<Option<Rng>>,
+    /// Whether an operator is changing the members, so that no disk may be lost.
+    pub(crate) is_changing: AtomicBool,
     /// Whether stopped nodes stay down, and no faults are injected.
     is_held: AtomicBool,
     is_finished: AtomicBool,
@@ -72,8 +86,8 @@ impl World {
         let text =
             || format!("world {number}: {nodes} nodes, {shards} shards, {names:?}, {config:?}");
         run.recorder.log_step(91, text);
-        let disk = DiskFaults { unordered_names: rng.chance(0.5), ..DiskFaults::default() };
-        let machines = Machines::new(layout.nodes.max(1), NetConfig::default(), &disk, rng);
+        let disk = DiskFaults { unordered_names: rng.chance(0.5), ..DiskFaults::draw_kind(rng) };
+        let machines = Machines::new(layout.nodes.max(1), layout.net.clone(), &disk, rng);
         for place in machines.nodes.values() {
             place.sim().advance_wall_clock(run.recorder.elapsed());
         }
@@ -88,6 +102,9 @@ impl World {
             archivers: Mutex::default(),
             refusals: Mutex::default(),
             calls: AtomicU32::new(0),
+            halts: AtomicU32::new(0),
+            crash_at_ack: Mutex::default(),
+            is_changing: AtomicBool::new(false),
             is_held: AtomicBool::new(true),
             is_finished: AtomicBool::new(false),
         })
@@ -124,46 +141,45 @@ impl World {
         nodes.filter(|(_, node)| node.leader().is_leader()).map(|(process, _)| process).next()
     }
 
-    /// Makes a call on one node.
-    pub(crate) async fn ask_on<T, E: ToString>(
-        &self,
-        id: NodeId,
-        call: impl AsyncFnOnce(&Node) -> Result<T, E>,
-    ) -> Result<T, String> {
-        let (process, node) = self.process(id).ok_or_else(|| format!("node {id} is down"))?;
-        let reply = self.place(id).call(&process, CALL_TIMEOUT, call(&node)).await;
-        reply.ok_or_else(|| format!("node {id} does not reply"))?.map_err(|it| it.to_string())
+    pub(crate) fn shards(&self) -> u16 {
+        self.layout().shards
     }
 
-    /// Returns the node whose turn it is.
-    pub(crate) fn next_node(&self) -> NodeId {
-        NodeId(1 + self.calls.fetch_add(1, Relaxed) % self.machines.nodes.len() as u32)
+    pub(crate) fn any_shard(&self, rng: &mut Rng) -> ShardId {
+        ShardId(rng.below(shard_map(self, self.shards()).count().into()) as u16)
     }
 
-    /// Makes a call on the next node.
-    pub(crate) async fn ask<T, E: ToString>(
-        &self,
-        call: impl AsyncFnOnce(&Node) -> Result<T, E>,
-    ) -> Result<T, String> {
-        self.ask_on(self.next_node(), call).await
-    }
-
-    /// Repeats a call until it succeeds.
-    pub(crate) async fn retry<T, E: ToString>(
-        &self,
-        what: &str,
-        call: impl AsyncFn(&Node) -> Result<T, E>,
-    ) -> Checked<T> {
-        self.eventually(what, async || self.ask(&call).await).await
-    }
-
-    /// Starts a new deployment. A fourth node joins after `late_ms`.
-    pub(crate) async fn set_up(self: &Arc<Self>, late_ms: u64) -> Checked {
+    /// Picks another node, or the same one if it is the only one.
+    pub(crate) fn other_than(&self, node: NodeId, rng: &mut Rng) -> NodeId {
         let ids = self.ids();
-        self.found(&ids[..ids.len().min(3)]).await?;
-        match ids.get(3) {
-            Some(late) => self.restart_after(*late, late_ms),
-            None => self.until_whole().await?,
+        ids[(node.0 as usize + rng.index(ids.len() - 1)) % ids.len()]
+    }
+
+    /// Returns whether the nodes' logs have three replicas, so that a disk can be lost.
+    pub(crate) fn has_replicas(&self) -> bool {
+        self.ids().len() >= 3 && !self.has(Name::Postgres)
+    }
+
+    pub(crate) fn era(&self) -> Era {
+        (self.number, self.halts.load(Relaxed))
+    }
+
+    /// Starts a new deployment, which node 1 forms. Nodes after the third join after `late_ms`.
+    pub(crate) async fn set_up(self: &Arc<Self>, late_ms: u64) -> Checked {
+        let mut founders = self.ids();
+        let late = founders.split_off(founders.len().min(3));
+        if let Some(form) = self.features().find_map(|feature| feature.form(self)) {
+            form.await?;
+        }
+        founders.iter().for_each(|id| self.start(*id, *id == super::FIRST));
+        let are_up = async || {
+            let down = founders.iter().find(|id| self.process(**id).is_none());
+            down.map_or(Ok(()), |id| Err(format!("node {id} is down")))
+        };
+        self.eventually("the nodes to start", are_up).await?;
+        late.iter().for_each(|id| self.restart_after(*id, late_ms));
+        if late.is_empty() {
+            self.until_whole().await?;
         }
         self.is_held.store(false, Relaxed);
         Ok(())
@@ -175,6 +191,7 @@ impl World {
 
     /// Kills all nodes, and keeps them down.
     pub(crate) fn halt(&self) {
+        self.halts.fetch_add(1, Relaxed);
         self.is_held.store(true, Relaxed);
         self.ids().into_iter().for_each(|id| self.stop(id, Stop::Killed));
     }
@@ -299,14 +316,15 @@ impl World {
     pub(crate) async fn finish(&self) {
         self.is_held.store(true, Relaxed);
         if !self.is_finished.swap(true, Relaxed) {
-            Deployment::finish(self).await;
+            let Machines { net, nodes, .. } = &self.machines;
+            self.run.recorder.mix(net.trace_hash());
+            self.run.recorder.update(|report| report.take_network_faults(net));
+            for sim in nodes.values().map(|place| place.sim()) {
+                self.run.recorder.mix(sim.disk().trace_hash());
+                self.run.recorder.update(|report| report.take_faults(sim.disk()));
+            }
+            self.close().await;
         }
-    }
-}
-
-impl Deployment for World {
-    fn shards(&self) -> u16 {
-        self.layout().shards
     }
 }
 
@@ -337,21 +355,23 @@ impl Site for World {
     fn disk_unusable(self: &Arc<Self>, process: &Process, what: String) {
         let causes = ["the connection was", "no response", "has failed over"];
         let is_outage = self.has(Name::Postgres) && causes.iter().any(|it| what.contains(it));
-        if is_outage && self.is_released() && !process.is_dead() {
-            // A start fails while the database is down, and a supervisor repeats it.
+        let is_explained = is_outage || self.has_disk_fault(process.node);
+        if is_explained && self.is_released() && !process.is_dead() {
+            // A supervisor restarts the node, as often as necessary.
             self.log_step(3, || what);
             self.stop(process.node, Stop::Killed);
             return self.restart_after(process.node, 200);
         }
         match &mut *self.refusals.lock() {
-            _ if process.is_dead() => {}
+            _ if process.is_dead() || self.place(process.node).sim().disk().is_down() => {}
             Some(refusals) => refusals.push(what),
             None => self.violated(format!("{what}, in world {}", self.number)),
         }
     }
 
     fn env(&self, sim: &SimEnv) -> Env {
-        let mut env = sim.env();
+        let bug = is_planted(Simulator::AckBeforeFsync).then_some(storage::Planted::AckBeforeFsync);
+        let mut env = storage::env_with(sim, bug);
         if self.has(Name::Tier) {
             env.offload = Arc::new(Threads::new(env.offload));
         }
@@ -362,9 +382,25 @@ impl Site for World {
         self.layout().nodes == STANDALONE
     }
 
+    fn rules(&self) -> Option<Rules> {
+        self.layout().rules
+    }
+
     fn config(&self, id: NodeId) -> Vec<(&'static str, String)> {
-        let mut config = self.base_config(id, self.run.plan.segment_bytes);
-        config.extend(self.layout().config.clone());
+        let (layout, [heartbeat, least, most]) = (self.layout(), self.run.plan.timing_ms);
+        let mut config = self.machines.config(id, layout.shards);
+        config.extend([
+            Machines::state_replicas(layout.shards),
+            ("timing.heartbeat_ms", heartbeat.to_string()),
+            ("timing.election_min_ms", least.to_string()),
+            ("timing.election_max_ms", most.to_string()),
+            // Forming a cluster waits twice this long to make sure that none exists yet.
+            ("timing.peer_timeout_ms", "250".into()),
+            ("timing.join_timeout_ms", "5000".into()),
+            ("log.segment_bytes", self.run.plan.segment_bytes.to_string()),
+        ]);
+        config.extend(layout.config.clone());
+        config.extend(layout.node_config.get(&id).cloned().unwrap_or_default());
         config
     }
 
@@ -373,6 +409,10 @@ impl Site for World {
     }
 
     fn host(self: &Arc<Self>, builder: NodeBuilder, process: &Process) -> NodeBuilder {
+        if let Some(cluster) = process.up().cluster {
+            self.watch_log(process, &*cluster.journal());
+        }
+        let builder = builder.session(self.run.plan.session());
         let builder =
             entities::register(builder, self.run.plan.settings(), self.run.outside.clone());
         let builder = errands::register(builder);
@@ -382,6 +422,9 @@ impl Site for World {
     fn started(&self, process: &Process) {
         let up = self.process(process.node).filter(|(it, _)| it.boot == process.boot);
         if let (Some(world), Some((process, node))) = (self.me.upgrade(), up) {
+            if self.is_standalone() {
+                world.watch_log(&process, &*node.journal());
+            }
             self.features().for_each(|feature| feature.started(&world, &process, &node));
         }
     }

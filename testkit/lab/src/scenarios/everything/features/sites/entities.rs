@@ -1,4 +1,4 @@
-//! The multi-site entities, and alarms, which only a wakeup index can ring.
+//! The multi-site entities.
 
 use duractor::{
     DurableState, Replace,
@@ -13,7 +13,7 @@ const KEYS: [&str; 3] = ["x", "y", "z"];
 
 /// Registers the kinds. An operator may have turned the boards into ordinary entities by mistake.
 pub(crate) fn register(builder: NodeBuilder, is_multi_site: bool) -> NodeBuilder {
-    builder.register(Board { is_multi_site }).register(Sign).store::<Note>().register(Alarm)
+    builder.register(Board { is_multi_site }).register(Sign).store::<Note>()
 }
 
 fn settings() -> EntitySettings {
@@ -122,36 +122,4 @@ pub(crate) async fn read(node: &Node) -> Result<Vec<(BoardState, u64, Option<u64
         all.push((board, sign, node.store::<Note>()?.get(key).await?.map(|it| it.value.0)));
     }
     Ok(all)
-}
-
-/// Marks its delay in milliseconds when it is set, and 0 when it rings.
-struct Alarm;
-
-impl EventSourced for Alarm {
-    const KIND: &'static str = "alarm";
-    type State = ();
-    type Event = Marked;
-    type Commands = (Mark,);
-
-    fn apply((): &mut (), _: &Marked) {}
-}
-
-handler!(Alarm, Mark, |(), Mark(ms), _| {
-    let effect = Self::persist(Marked { write: ms }).no_reply();
-    if ms == 0 { effect } else { effect.remind_after("ring", Duration::from_millis(ms), Mark(0)) }
-});
-
-pub(crate) async fn set_alarm(node: &Node, number: u64, ms: u64) -> Result<(), AskError> {
-    node.entity::<Alarm>(&number.to_string())?.ask(Mark(ms)).timeout(ASK_TIMEOUT).await
-}
-
-/// Checks, without starting them, that the alarms up to `last` that were set have rung once.
-pub(crate) async fn check_alarms(node: &Node, last: u64) -> Result<(), BoxError> {
-    for number in 0..=last {
-        let events = node.entity::<Alarm>(&number.to_string())?.history(Seq(1), 9).await?.len();
-        if events != 0 && events != 2 {
-            return Err(format!("alarm {number} has rung {} times", events - 1).into());
-        }
-    }
-    Ok(())
 }

@@ -31,15 +31,14 @@ use super::{
     restoring::{self, Point},
 };
 
-/// The longest pause between two writes to multi-site entities, and the longest delay of an alarm.
+/// The longest pause between two writes to multi-site entities.
 const PAUSE_MS: u64 = 250;
-const ALARM_MS: u64 = 3_000;
 const RESTARTED: &str = "former_primary_restarted";
 const RESTORED: &str = "former_primary_restored";
 
 pub(crate) struct Sites {
     operator: Operator,
-    /// The number of the next write to multi-site entities and of the next alarm.
+    /// The number of the next write to multi-site entities.
     next: AtomicU64,
     /// A standby that was promoted during the load, and the time after which writes may be lost.
     promoted: Mutex<Option<(usize, Timestamp)>>,
@@ -96,17 +95,13 @@ impl Sites {
     }
 
     async fn write_everywhere(&self, swarm: &Swarm, mut rng: Rng) {
-        let alarm_ms = if swarm.run.plan.preset == Preset::Sites { ALARM_MS } else { ALARM_MS / 3 };
         while !swarm.is_ending() {
             let (world, number) = (swarm.any_world(&mut rng), self.next.fetch_add(1, Relaxed));
-            let (id, ms) = (world.any_node(&mut rng), 1 + rng.below(alarm_ms));
+            let id = world.any_node(&mut rng);
             if world.ask_on(id, async |node| entities::write(node, number).await).await.is_ok() {
                 self.operator.acked.lock().insert(number);
                 world.count("multi_site_writes");
             }
-            // Only the primary accepts this.
-            let _ =
-                world.ask_on(id, async |node| entities::set_alarm(node, number, ms).await).await;
             wait(1 + rng.below(PAUSE_MS)).await;
         }
     }
@@ -360,14 +355,7 @@ impl Feature for Sites {
                 self.operator.check_rejects(swarm, &world).await?;
             }
             self.operator.check_standbys(swarm).await?;
-            self.operator.check_convergence(swarm).await?;
-            let last = self.next.load(Relaxed);
-            let have_rung = async |node: &Node| {
-                let rung = entities::check_alarms(node, last).await;
-                wait(if rung.is_ok() { 0 } else { 200 }).await;
-                rung
-            };
-            swarm.retry("the alarms", have_rung).await
+            self.operator.check_convergence(swarm).await
         })
     }
 }

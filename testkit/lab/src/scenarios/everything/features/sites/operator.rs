@@ -276,7 +276,7 @@ impl Operator {
                     wait(150).await;
                     return Err(format!("world {} differs: {differs:?}", world.number));
                 }
-                swarm.run.acted(Name::Sites, (0..swarm.diaries()).map(entities::id_of));
+                swarm.acted_on_all(Name::Sites);
                 Ok(())
             };
             world.retry("a standby to catch up", compare).await?;
