@@ -3,10 +3,9 @@
 use std::sync::Arc;
 
 use crate::scenarios::{
-    Report, app,
-    backup::{self, sites},
-    cluster, everything, journal,
+    Report, app, everything, journal,
     planting::Bug as _,
+    presets,
     storage::{self, Scenario, flips::scrub},
 };
 
@@ -58,10 +57,10 @@ impl What {
         match self {
             What::Store(scenario) => scenario.run(seed, None, trace),
             What::Journal => journal::run(seed, None, trace),
-            What::Cluster => cluster::run(seed, trace),
+            What::Cluster => presets::cluster(seed, trace),
             What::App => app::run(seed, trace),
-            What::Backup => backup::run(seed, None, trace),
-            What::Sites => sites::run(seed, None, trace),
+            What::Backup => presets::backup(seed, None, trace),
+            What::Sites => presets::sites(seed, None, trace),
             What::Everything => everything::run(seed, None, trace),
         }
     }
@@ -94,8 +93,8 @@ impl What {
             What::Cluster => {}
             // This scenario's bugs are planted in the application; see `testkit/tests/it/sim.rs`.
             What::App => {}
-            What::Backup => add!(backup::Planted::ALL, backup::run),
-            What::Sites => add!(sites::Planted::ALL, sites::run),
+            What::Backup => add!(presets::PlantedInBackup::ALL, presets::backup),
+            What::Sites => add!(presets::PlantedInSites::ALL, presets::sites),
             What::Everything => {
                 add!(everything::Planted::ALL, everything::run);
                 add!(everything::PlantedInCluster::ALL, everything::run_with);

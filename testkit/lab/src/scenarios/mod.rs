@@ -1,8 +1,8 @@
 //! Duractor's own simulation scenarios, which the `sim` binary runs.
 //!
 //! Invariant V requires recovery within 10 s. `journal` enforces that for shards, and `everything`
-//! and its presets for entities and the leader, unless the seed has sites or a witness. Other checks
-//! allow longer:
+//! and its presets for entities and the leader, unless the seed has sites or a witness. Other
+//! checks allow longer:
 //!
 //! - `everything` allows 20 s for locks, singletons and barriers, 30 s for reminders, 40 s for
 //!   schedules, 90 s to notice a damaged backup, and 60 s for the rest.
@@ -10,9 +10,7 @@
 //! - `crash` allows 15 or 20 s of real time.
 
 pub mod app;
-pub mod backup;
 pub mod bank;
-pub mod cluster;
 pub mod everything;
 mod faults;
 mod frames;
@@ -21,6 +19,7 @@ pub mod journal;
 mod macros;
 pub(crate) mod planting;
 mod prelude;
+pub mod presets;
 mod rare;
 mod seed;
 pub mod storage;

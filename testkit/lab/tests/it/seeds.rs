@@ -113,12 +113,6 @@ mod slow {
     fn copies_and_clones_leave_their_original_intact() {
         run_plan_of("copy-owns-objects");
     }
-
-    #[test]
-    #[ignore = "slow; .ci/full runs it"]
-    fn restarts_on_empty_disks_lose_nothing() {
-        run_plan_of("stop-skips-archive");
-    }
 }
 
 fn from_the_offset(seeds: u64) -> Range<u64> {

@@ -44,9 +44,9 @@ fn journal_invariants_hold() {
 #[test]
 #[ignore = "slow; .ci/full runs it"]
 fn cluster_invariants_hold() {
-    const FAULTS: &str = "crash crash_many crash_at_ack crash_loop two_votes leader_alone cut freeze \
-        hand_over restart disk_replaced leave drain log_damaged drop_pages frames_lost frames_doubled \
-        while_forming crash_in_operation sink_outage sink_error";
+    const FAULTS: &str = "crash crash_many crash_at_ack crash_loop two_votes leader_alone cut \
+        freeze hand_over restart disk_replaced leave drain log_damaged drop_pages frames_lost \
+        frames_doubled while_forming crash_in_operation sink_outage sink_error";
     const COUNTS: &str = "writes_from_outside ring_commands_rejected deadlocks barriers_passed \
         occurrences drains_rehearsed formed_under_faults clusters_formed writes_awaited \
         poison_rejected events_redelivered takeovers queries_resumed";

@@ -28,7 +28,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// a graceful shutdown. For journal groups, each seed is a cluster with simulated disks, network
 /// and clocks, under load and injected faults. The same holds for complete nodes, with a random
 /// choice of features. At the end, everything is read back and compared with what was acknowledged.
-/// The application is tested with `sim_test`, as users test theirs. The same seed gives the same run.
+/// The application is tested with `sim_test`, as users test theirs. A seed determines its run.
 ///
 /// Exits with status 1 if a violation was found, if a planted bug was not found, if 300 or more
 /// seeds of `everything` left a supported pair of features untested (in a cluster, from 1,000

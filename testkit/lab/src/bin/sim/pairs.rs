@@ -38,7 +38,7 @@ pub(crate) fn json(counter: Counter, counts: &Counts) -> Value {
     Pair::all().iter().map(|pair| (pair.counter(), value(pair))).collect()
 }
 
-/// Formats a triangle with a row for each feature and a column for each later one, in several parts.
+/// Formats a triangle with a row for each feature and a column for each later one, in parts.
 pub(crate) fn table(counts: &Counts) -> String {
     let rows: Vec<_> = Pair::all().chunk_by(|a, b| a.names()[0] == b.names()[0]).collect();
     let columns: Vec<_> = rows[0].iter().map(|pair| pair.names()[1]).collect();

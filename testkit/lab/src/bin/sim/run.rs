@@ -141,13 +141,7 @@ pub(crate) fn cores() -> usize {
 }
 
 fn one(args: &Args, what: What, bug: Option<&Bug>, seed: u64) -> Report {
-    let mut report = match std::env::var("UNPLANTED") {
-        // TEMP
-        Ok(_) => {
-            duractor_lab::scenarios::unplanted(|| what.run(seed, bug, args.trace)).expect("plan")
-        } // TEMP
-        Err(_) => what.run(seed, bug, args.trace), // TEMP
-    }; // TEMP
+    let mut report = what.run(seed, bug, args.trace);
     if args.twice && report.violation.is_none() {
         let again = what.run(seed, bug, args.trace);
         if again != report {

@@ -352,7 +352,8 @@ pub(crate) async fn add_with_token(
     diary: usize,
     entry: Entry,
 ) -> Result<ConsistencyToken, AskError> {
-    with_diary!(node, diary, it => Ok(it.ask(Add(entry)).timeout(ASK_TIMEOUT).with_token().await?.1))
+    let add = Add(entry);
+    with_diary!(node, diary, it => Ok(it.ask(add).timeout(ASK_TIMEOUT).with_token().await?.1))
 }
 
 /// Makes a diary take part in a transfer.

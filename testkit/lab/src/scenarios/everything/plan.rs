@@ -92,7 +92,7 @@ pub(crate) struct Plan {
     pub(crate) mistakes: usize,
     /// The mistake that comes first, instead of a random one.
     pub(crate) first_mistake: Option<&'static str>,
-    /// If a planted bug needs some of the features' [choices](Self::chooses), these are the only ones.
+    /// If a planted bug needs some [choices](Self::chooses), these are the only ones.
     pub(crate) choices: Option<&'static [&'static str]>,
     /// The least duration of each load.
     pub(crate) loads_ms: Vec<u64>,
@@ -234,6 +234,9 @@ impl Plan {
             net.delay_us = (0, [0, 500, 2_000, 8_000][rng.index(4)]);
             net.jitter_us = [0, 300, 5_000][rng.index(3)];
             net.window_bytes = if rng.chance(0.3) { 16 << 10 } else { net.window_bytes };
+        }
+        if self.chooses("instant_network", 0.05, rng) {
+            (net.delay_us, net.jitter_us) = ((0, 0), 0);
         }
         if self.faults.contains(&Fault::FrameLoss) && rng.chance(0.5) {
             // The rest of a node relies on the transport's guarantees: no frame is duplicated, and

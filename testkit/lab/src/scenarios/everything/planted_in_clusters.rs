@@ -93,7 +93,10 @@ impl PlantedInCluster {
         match self {
             AckBeforeFsync => (&[], &[CrashAtAck], &[]),
             PromiseForgotten => (&[Singletons], &[LeaderAlone], &[]),
-            HandOverUnstopped => (&[Singletons], &[HandOver], &[]),
+            // The old owner must hear of the election late, on an otherwise fast network.
+            HandOverUnstopped => {
+                (&[Singletons], &[HandOver, Congestion, SlowLink], &["instant_network"])
+            }
             HostedEarly | StopForgotten | WorkerGoesOn => {
                 (&[Singletons], &[LeaderAlone, Break], &[])
             }
@@ -111,7 +114,7 @@ impl PlantedInCluster {
             BufferDropped => (&[Clients], &[HandOver, Restart], &[]),
             ScheduleUnrecorded => (&[Schedules], &[HandOver, Crash], &[]),
             LeaderGoesOn | LeaderAskedAgain => (&[Leader], &[Break, HandOver], &[]),
-            PartyCountedTwice => (&[Barriers], &[Break, HandOver], &[]),
+            PartyCountedTwice => (&[Barriers], &[Break], &["long_waits"]),
             StaleView => (&[Maintenance], &[], &["rehearsal"]),
             PauseForgotten => (&[Maintenance, Clients], &[], &["rebalancing_paused", "balancing"]),
             FormsWithAnyNodes => (&[Bootstrap], &[], &["divided_from_the_start"]),
@@ -136,8 +139,12 @@ impl PlantedInCluster {
         (plan.faults, plan.choices) = (faults.iter().copied().collect(), Some(choices));
         (plan.fault_rate, plan.mistakes, plan.loads_ms) = (0.1, 0, vec![3_000]);
         plan.skew_ms = if faults.contains(&Fault::Skew) { HOUR_MS } else { 0 };
-        let is_alone = [Name::ReadModels, Name::Queries, Name::Bootstrap]
-            .contains(features.first().unwrap_or(&Name::Nodes));
-        plan.sizes = if is_alone { &[STANDALONE] } else { &[3] };
+        // A segment that ends too early would stop the node before a lost write shows.
+        plan.segment_bytes =
+            if self == Self::AckBeforeFsync { 1 << 20 } else { plan.segment_bytes };
+        plan.sizes = match features {
+            [Name::ReadModels | Name::Queries | Name::Bootstrap, ..] => &[STANDALONE],
+            _ => &[3],
+        };
     }
 }

@@ -69,7 +69,7 @@ impl Run {
         self.is_ending.store(is_ending, Relaxed);
     }
 
-    /// Awaits a call that has a timeout of its own. Ends the seed if it takes longer than that allows.
+    /// Awaits a call that has a timeout of its own. Ends the seed if the call overruns it.
     pub(crate) async fn in_time<T>(&self, limit: Duration, call: impl Future<Output = T>) -> T {
         let Ok(result) = timeout(limit, call).await else {
             self.recorder.violated(format!("V: a call has no result after {limit:?}"));

@@ -30,12 +30,15 @@ pub(crate) struct Barriers {
     parties: usize,
     /// The number of clients, which can exceed that of the parties.
     clients: usize,
+    /// Scales the pauses between arrivals, and so the time for which the other parties wait.
+    pause_factor: u64,
 }
 
 impl Barriers {
-    pub(crate) fn new(rng: &mut Rng) -> Self {
+    pub(crate) fn new(run: &Run, rng: &mut Rng) -> Self {
         let parties = 2 + rng.index(2);
-        Self { parties, clients: parties + rng.index(2) }
+        let pause_factor = if run.plan.chooses("long_waits", 0.5, rng) { 8 } else { 2 };
+        Self { parties, clients: parties + rng.index(2), pause_factor }
     }
 
     /// Waits at the barrier of the last load, in a session of its own or in the node's.
@@ -72,8 +75,8 @@ impl Barriers {
 
     async fn arrive_often(&self, swarm: &Swarm, mut client: Client<'_>) -> Checked<Vec<Arrival>> {
         let mut arrivals = Vec::new();
-        while client.pause(2).await {
-            let limit = Duration::from_millis(100 + client.rng.below(1_200));
+        while client.pause(self.pause_factor).await {
+            let limit = Duration::from_millis(50 * self.pause_factor + client.rng.below(1_200));
             arrivals.push(self.arrive(swarm, client.rng.chance(0.3), limit).await?);
         }
         Ok(arrivals)

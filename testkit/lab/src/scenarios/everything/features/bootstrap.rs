@@ -1,13 +1,13 @@
-//! Empty nodes that form a cluster with `cluster.bootstrap_expect`, in random order and under faults.
+//! Empty nodes that form a cluster with `cluster.bootstrap_expect`, in any order and under faults.
 //!
-//! The seed's own clusters are formed like this. So is another one of up to six nodes, whose disks may
-//! be wiped even if it then cannot recover.
+//! The seed's own clusters are formed like this. So is another one of up to six nodes, whose disks
+//! may be wiped even if it then cannot recover.
 //!
-//! - At most one cluster id is ever stored on any disk. The only exception is a cluster that has served
-//!   nothing and whose every disk was wiped; another may then take its place.
+//! - At most one cluster id is ever stored on any disk. The only exception is a cluster that has
+//!   served nothing and whose every disk was wiped; another may then take its place.
 //! - Nothing is served until all expected nodes have joined and the shards are replicated.
-//! - After healing, all nodes are ready members of that cluster, unless disks were wiped that a quorum
-//!   needed.
+//! - After healing, all nodes are ready members of that cluster, unless disks were wiped that a
+//!   quorum needed.
 
 use duractor_journal::transport::Channel;
 
@@ -258,7 +258,7 @@ impl Bootstrap {
 /// Forms the additional cluster, which runs nothing else.
 async fn form_another(swarm: &Swarm, bootstrap: Bootstrap, mut rng: Rng) -> Checked {
     let (plan, (nodes, founders)) = (&swarm.run.plan, SHAPES[rng.index(SHAPES.len())]);
-    let mut layout = Layout::new(nodes, 2, [Name::Bootstrap].into());
+    let mut layout = Layout { is_scratch: true, ..Layout::new(nodes, 2, [Name::Bootstrap].into()) };
     // A replica that has discarded a torn tail would otherwise wait for a wiped disk.
     layout.config.insert("recovery.wait_ms", "5000".into());
     if rng.chance(0.3) {

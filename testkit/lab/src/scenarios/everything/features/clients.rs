@@ -107,8 +107,8 @@ async fn add_once(swarm: &Swarm, diary: usize, rng: Rng) {
     {}
 }
 
-/// Fills, lists and deletes a draft, one step at a time, so that its state is known exactly. After a
-/// step with an unknown outcome, continues with another key.
+/// Fills, lists and deletes a draft, one step at a time, so that its state is known exactly. After
+/// a step with an unknown outcome, continues with another key.
 async fn delete_drafts(swarm: &Swarm, mut client: Client<'_>) -> Checked {
     let (mut key, mut writes) = (format!("draft-{}", client.number()), 0);
     while client.pause(4).await {

@@ -1,8 +1,8 @@
 //! Calls that only the leader executes, from all nodes.
 //!
 //! - Two nodes never act as the leader at once, which the [`Resource`] checks.
-//! - A call is executed at most once. A reply means that it was, and an error without effect that it
-//!   was not.
+//! - A call is executed at most once. A reply means that it was, and an error without effect that
+//!   it was not.
 //! - After a load, every node reaches the leader.
 
 use duractor::coordination::{LeaderError, Leadership};

@@ -1,8 +1,8 @@
-//! Clients that hold locks and semaphores for a while, sometimes two at once, and sometimes give up.
+//! Clients that hold locks and semaphores, sometimes two at once, and sometimes give up.
 //!
 //! - No token is granted twice, and a later holder gets a higher one.
-//! - The sessions that consider themselves holders never exceed the permits, and none of them has been
-//!   succeeded.
+//! - The sessions that consider themselves holders never exceed the permits, and none of them has
+//!   been succeeded.
 //! - Every deadlock is reported, and nothing else is.
 //! - After a load, everything can be acquired through every node.
 
@@ -103,7 +103,7 @@ impl Locks {
         }
     }
 
-    /// Acquires the other lock while holding one, which deadlocks if that one's holder does the same.
+    /// Acquires the other lock while holding one, which deadlocks if its holder does the same.
     async fn acquire_other(&self, run: &Run, session: &Session, held: (Lock, u64)) -> Checked {
         let other = Lock { number: (held.0.number + 1) % LOCKS, permits: 1 };
         self.waiting.lock().insert(held);
@@ -179,9 +179,7 @@ impl Feature for Locks {
             Checked::Ok(())
         };
         let clients: Vec<_> = (0..CLIENTS).map(|_| Client::new(swarm, rng.fork())).collect();
-        Box::pin(async move {
-            try_join_all(clients.into_iter().map(|it| use_often(it))).await.map(drop)
-        })
+        Box::pin(async move { try_join_all(clients.into_iter().map(&use_often)).await.map(drop) })
     }
 
     fn check<'a>(&'a self, swarm: &'a Swarm, _: Rng) -> Step<'a> {
@@ -193,7 +191,7 @@ impl Feature for Locks {
         Box::pin(async move {
             let all =
                 (0..LOCKS).flat_map(|number| [1, PERMITS].map(|permits| Lock { number, permits }));
-            try_join_all(all.map(|lock| is_free(lock))).await?;
+            try_join_all(all.map(&is_free)).await?;
             if !self.grants.lock().is_empty() {
                 swarm.acted_on_all(Name::Locks);
             }

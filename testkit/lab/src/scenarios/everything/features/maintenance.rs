@@ -1,5 +1,5 @@
-//! An operator who drains, restarts, replaces and removes nodes under load, pauses the rebalancing and
-//! changes the replication factor. The nodes may be in several zones, and may balance their load.
+//! An operator who drains, restarts, replaces and removes nodes under load, pauses the rebalancing
+//! and changes the replication factor. The nodes may be in several zones, and balance their load.
 //!
 //! - After a load, every node is ready, and no move is planned.
 //! - No leadership moves for load while the balancing is paused.
@@ -304,28 +304,31 @@ impl Feature for Maintenance {
     /// Performs one action at a time, because several could cost a shard its quorum.
     fn operate<'a>(&'a self, swarm: &'a Swarm, mut rng: Rng) -> Step<'a> {
         Box::pin(async move {
-            loop {
+            while swarm.has_faults() {
                 wait(1 + rng.below(400)).await;
-                let world = swarm.primary();
-                if !swarm.has_faults() || world.ids().len() == 1 {
-                    return Ok(());
-                }
-                let is_possible = |action| {
-                    action == Action::Pause
-                        || (action < Action::Decommission || world.has_replicas())
-                            && world.is_whole()
-                };
-                let Some(&(action, name)) = rng.pick(&self.actions).filter(|it| is_possible(it.0))
+                let (world, mut actions) = (swarm.primary(), self.actions.clone());
+                actions
+                    .retain(|(action, _)| *action < Action::Decommission || world.has_replicas());
+                let Some(&(action, name)) = rng.pick(&actions).filter(|_| world.ids().len() > 1)
                 else {
-                    continue;
+                    break;
                 };
+                world.is_changing.store(true, Relaxed);
+                world.until_whole().await?;
                 world.log_step(59, || format!("the operator begins: {name}"));
                 world.fault(name);
-                world.is_changing.store(true, Relaxed);
+                // Faults can keep the cluster from being whole until they end. They then resume for
+                // this last action.
+                let is_last = !swarm.has_faults();
+                swarm.extend_faults(if is_last { 600 } else { 0 });
                 perform(swarm, &world, action, &mut rng).await?;
                 world.is_changing.store(false, Relaxed);
                 swarm.acted_on_all(Name::Maintenance);
+                if is_last {
+                    break;
+                }
             }
+            Ok(())
         })
     }
 

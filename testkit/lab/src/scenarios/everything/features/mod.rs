@@ -1,4 +1,4 @@
-//! The features. Each is one module. The other modules are parts of a feature, or shared by several.
+//! The features, one in each module. The other modules are parts of a feature, or shared.
 
 mod activities;
 mod actors;
@@ -63,7 +63,7 @@ pub(crate) fn create(name: Name, run: &Arc<Run>, rng: &mut Rng) -> Arc<dyn Featu
         Name::Clients => Arc::new(clients::Clients::default()),
         Name::Reminders => Arc::new(reminders::Reminders::default()),
         Name::Locks => Arc::new(locks::Locks::default()),
-        Name::Barriers => Arc::new(barriers::Barriers::new(rng)),
+        Name::Barriers => Arc::new(barriers::Barriers::new(run, rng)),
         Name::Singletons => Arc::new(singletons::Singletons::new(rng)),
         Name::Leader => Arc::new(leader::Leader::default()),
         Name::Schedules => Arc::new(schedules::Schedules::new(rng)),

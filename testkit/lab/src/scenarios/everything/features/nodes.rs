@@ -9,8 +9,10 @@ use super::super::prelude::*;
 
 /// How long the status may take to notice a fault.
 const STATUS_DELAY_MS: u64 = 5_000;
+/// How long a network goes on losing frames after the other faults have ended.
+const LOSS_LINGERS: Duration = Duration::from_secs(10);
 
-/// The faults of any node, and those that need several. One that is listed twice is twice as likely.
+/// The faults of any node, and those that need several. One listed twice is twice as likely.
 const OF_NODE: &[Fault] = {
     use Fault::*;
     &[Crash, Crash, Restart, SlowDisk, Skew, Overload, CrashAtAck, CrashLoop, Stalls, FailSync]
@@ -88,7 +90,15 @@ async fn inject_faults(swarm: &Swarm, mut rng: Rng) -> Checked {
         world.machines().net.slow(leader, world.other_than(leader, &mut rng), delay, 0);
     }
     let rate = run.plan.fault_rate / if swarm.has(Name::Sites) { 2.0 } else { 1.0 };
+    let mut heals_at = Instant::now() + LOSS_LINGERS;
     while swarm.step().await {
+        // An operator prolongs the load, with time limits that assume that the faults end.
+        if run.plan.faults.contains(&Fault::FrameLoss) && Instant::now() >= heals_at {
+            swarm.worlds().iter().for_each(|world| world.machines().net.heal());
+        }
+        if swarm.has_faults() || Instant::now() >= heals_at {
+            heals_at = Instant::now() + LOSS_LINGERS;
+        }
         if swarm.has_faults() && rng.chance(rate) {
             let world = swarm.any_world(&mut rng);
             check_no_lost_entries(&world)?;
@@ -127,8 +137,8 @@ fn inject(world: &Arc<World>, rng: &mut Rng) {
     }
 }
 
-/// Invariant A: a disk keeps what it has acknowledged unless it is corrupted. The leader repairs such a
-/// loss, so no other check may reveal it.
+/// Invariant A: a disk keeps what it has acknowledged unless it is corrupted. The leader repairs
+/// such a loss, so no other check may reveal it.
 fn check_no_lost_entries(world: &World) -> Checked {
     let is_sound = |member: &&Member| {
         world.cluster(member.node).is_some_and(|cluster| cluster.me() == **member)

@@ -5,7 +5,7 @@
 
 use duractor::cluster::Cluster;
 
-use super::super::{history::Write, prelude::*};
+use super::super::prelude::*;
 
 /// A flood has a command every two milliseconds, and outlasts their timeout.
 const FLOOD_MS: u64 = 1_600;
@@ -28,7 +28,7 @@ pub(super) async fn drill(swarm: &Swarm, mut rng: Rng) -> Checked {
 }
 
 async fn flood(swarm: &Swarm, rng: &mut Rng) -> Checked {
-    let (world, shed) = (swarm.primary(), Mutex::<Vec<Entry>>::default());
+    let world = swarm.primary();
     let caller = world.any_node(rng);
     for id in world.ids() {
         world.place(id).sim().stall(Duration::from_millis(FLOOD_MS));
@@ -39,27 +39,14 @@ async fn flood(swarm: &Swarm, rng: &mut Rng) -> Checked {
             let read = async |node: &Node| entities::read(node, DIARY, false).await;
             return drop(world.ask_on(caller, read).await);
         }
-        let mut client = Client::new(swarm, rng);
-        let number = client.number();
-        let add = async |node: &Node| {
-            let added = entities::add(node, DIARY, Entry::Wrote(number), None).await;
-            if matches!(added, Err(AskError::NodeBusy { .. })) {
-                world.count("writes_shed");
-                shed.lock().push(Entry::Wrote(number));
-            }
-            added
-        };
-        client.attempt(Write::Entry(number), Some(DIARY), add).await;
+        Client::new(swarm, rng).add(DIARY, Entry::Wrote).await;
     };
     join_all((0..FLOOD_MS).step_by(2).map(|ms| send(ms, rng.fork()))).await;
     world.count("floods");
     swarm.write(&[DIARY], rng).await?;
     let read =
         async || world.ask_on(caller, async |it| entities::read(it, DIARY, false).await).await;
-    let entries = world.eventually("a read after a flood", read).await?.unwrap_or_default();
-    if let Some(entry) = entries.iter().find(|it| shed.lock().contains(it)) {
-        return violated(format!("A: {entry:?} was shed, but took effect"));
-    }
+    world.eventually("a read after a flood", read).await?;
     world.until_whole().await?;
     swarm.check_present().await
 }

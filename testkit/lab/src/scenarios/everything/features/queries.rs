@@ -1,5 +1,5 @@
-//! A reader that takes a few events from a query, and resumes it elsewhere from the cursor's text: on
-//! another node, or on a client outside the cluster. It neither skips nor repeats an event.
+//! A reader that takes a few events from a query, and resumes it elsewhere from the cursor's text:
+//! on another node, or on a client outside the cluster. It neither skips nor repeats an event.
 
 use duractor::query::{EventCursor, EventQuery, Events, QueryError};
 

@@ -1,7 +1,7 @@
 //! A resource outside the cluster, which singletons, schedules and the leader use.
 //!
-//! Invariant W: only one process uses each name at a time, and its fencing token is higher than those
-//! of all earlier users.
+//! Invariant W: only one process uses each name at a time, and its fencing token is higher than
+//! those of all earlier users.
 
 use std::sync::Weak;
 
@@ -50,8 +50,8 @@ pub(super) struct Access {
 }
 
 impl Access {
-    /// Begins to use a name. If the use `is_shared`, the process may have others with the same token.
-    /// Returns `None` if the process has ended, and only its task has not been stopped yet.
+    /// Begins to use a name. If the use `is_shared`, the process may have others with the same
+    /// token. Returns `None` if the process has ended, and only its task has not been stopped yet.
     pub(super) fn enter(&self, name: &str, token: u64, is_shared: bool) -> Option<Arc<Use>> {
         let (boot, recorder) = (self.process.boot, &self.run.recorder);
         if self.process.is_dead() {

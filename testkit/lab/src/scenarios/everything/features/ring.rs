@@ -1,4 +1,4 @@
-//! Entities in a ring, with small outboxes and mailboxes, which pass every command on to each other.
+//! Entities in a ring, with small outboxes and mailboxes, which pass every command on.
 //!
 //! Callers may be rejected, but every hop of every accepted command takes effect exactly once.
 

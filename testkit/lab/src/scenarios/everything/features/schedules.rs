@@ -15,8 +15,8 @@ use super::{
 };
 
 const NAMES: [&str; 2] = ["punctual", "skipping"];
-/// Invariant V: the time limit for the last occurrence and one more. It allows for the delay before a
-/// failed one is repeated.
+/// Invariant V: the time limit for the last occurrence and one more. It allows for the delay before
+/// a failed one is repeated.
 const DONE_WITHIN: Duration = Duration::from_secs(40);
 /// After an occurrence that a clock this far ahead has started, the check waits for no other.
 const FAR_AHEAD_MS: u64 = 10_000;
@@ -95,7 +95,7 @@ impl Schedules {
         if has_succeeded { Ok(()) } else { Err("an injected failure".into()) }
     }
 
-    /// Fails unless the last occurrence has ended for good, and is later than `healed` if it can be.
+    /// Fails unless the last occurrence has ended for good, after `healed` if it can be that late.
     async fn is_done(&self, world: &World, name: &str, healed: u64) -> Result<(), String> {
         let Runs { last, outcome, .. } = self.with_runs(name, world.era(), |runs| runs.clone());
         let is_far_ahead = world.run.ahead_ms.load(Relaxed) > FAR_AHEAD_MS;

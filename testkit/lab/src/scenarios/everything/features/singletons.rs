@@ -1,5 +1,5 @@
-//! Singletons, a pool of workers and a worker in each shard, which use the [`Resource`] and sometimes
-//! fail. After a load, all of them run.
+//! Singletons, a pool of workers and a worker in each shard, which use the [`Resource`] and
+//! sometimes fail. After a load, all of them run.
 
 use duractor::Singleton;
 

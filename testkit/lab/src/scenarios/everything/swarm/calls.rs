@@ -110,6 +110,10 @@ impl World {
         }
     }
 
+    pub(crate) fn is_any_stopping(&self) -> bool {
+        self.processes().iter().any(|it| it.is_stopping())
+    }
+
     pub(crate) async fn until_whole(&self) -> Checked {
         let problems = || {
             let problems =
@@ -117,8 +121,8 @@ impl World {
             format!("{:?}", problems.collect::<BTreeMap<_, _>>())
         };
         // A node that is shutting down still has its replicas.
-        let is_steady = || !self.processes().iter().any(|it| it.is_stopping());
-        let is_whole = async || (self.is_whole() && is_steady()).then_some(()).ok_or_else(problems);
+        let is_whole = || self.is_whole() && !self.is_any_stopping();
+        let is_whole = async || is_whole().then_some(()).ok_or_else(problems);
         self.eventually("all nodes and replicas", is_whole).await
     }
 }

@@ -103,6 +103,7 @@ impl<'a> Client<'a> {
         let (swarm, number) = (self.swarm, self.number());
         let add = async |node: &Node| {
             let added = swarm.run.checked(entities::add(node, diary, entry(number), None)).await;
+            sometimes!(matches!(added, Err(AskError::NodeBusy { .. })), "writes_shed");
             if added.as_ref().is_err_and(|error| error.commit_status() == CommitStatus::None) {
                 swarm.state().rejected.insert(entry(number));
             }

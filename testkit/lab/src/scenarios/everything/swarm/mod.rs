@@ -346,7 +346,7 @@ impl Swarm {
         self.state().past.len()
     }
 
-    /// Returns whether a history has ended since the last load began, and with it some of its writes.
+    /// Returns whether a history, and some of its writes, has ended since the last load began.
     pub(crate) fn has_forked(&self) -> bool {
         let state = self.state();
         state.past.len() > state.forks_before_load
@@ -359,7 +359,11 @@ impl Swarm {
         if must_wait {
             return Ok(());
         }
-        self.primary().retry_on_all(AVAILABLE_WITHIN, "the shards", entities::probe).await
+        // A shutdown has limits of its own, which it reaches if the other nodes are stopping too.
+        let world = self.primary();
+        let have_ended = async || (!world.is_any_stopping()).then_some(()).ok_or("pending".into());
+        world.eventually("the shutdowns", have_ended).await?;
+        world.retry_on_all(AVAILABLE_WITHIN, "the shards", entities::probe).await
     }
 
     /// Reads a deployment's entities.

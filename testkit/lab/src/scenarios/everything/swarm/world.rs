@@ -47,8 +47,8 @@ impl Layout {
     }
 }
 
-/// A deployment, and the number of times that it has been halted. An operator may have taken it back
-/// to an earlier state at any of those, so its fencing tokens are comparable only within an era.
+/// A deployment, and the number of times that it has been halted. An operator may then have taken
+/// it back to an earlier state, so its fencing tokens are comparable only within an era.
 pub(crate) type Era = (usize, u32);
 
 pub(crate) struct World {
@@ -87,7 +87,10 @@ impl World {
             || format!("world {number}: {nodes} nodes, {shards} shards, {names:?}, {config:?}");
         run.recorder.log_step(91, text);
         let disk = DiskFaults { unordered_names: rng.chance(0.5), ..DiskFaults::draw_kind(rng) };
-        let machines = Machines::new(layout.nodes.max(1), layout.net.clone(), &disk, rng);
+        // Only the end of a load heals a network, so a later deployment gets none of its faults.
+        let has_faults = number == 0 || !run.is_ending() || layout.is_scratch;
+        let net = if has_faults { layout.net.clone() } else { NetConfig::default() };
+        let machines = Machines::new(layout.nodes.max(1), net, &disk, rng);
         for place in machines.nodes.values() {
             place.sim().advance_wall_clock(run.recorder.elapsed());
         }

@@ -18,8 +18,8 @@ pub(crate) struct ReadModels {
     pub(super) versions: Mutex<RangeInclusive<u32>>,
     /// Whether the last load has begun to install a new version.
     pub(super) is_upgrading: AtomicBool,
-    /// Whether a new version may be registered beside the old one. It must then take over although it
-    /// lacks deleted events.
+    /// Whether a new version may be registered beside the old one. It must then take over although
+    /// it lacks deleted events.
     pub(super) has_overlaps: bool,
     /// Whether [`Model::Simple`] stores its position.
     pub(super) is_exact: bool,
@@ -134,7 +134,7 @@ impl ReadModels {
     }
 
     /// Does what the status of a projection asks for, and fails unless it has caught up. Returns
-    /// whether it admits to lacking deleted events. Only if a reset `is_expected` may it ask for one.
+    /// whether it admits to lacking deleted events. It may ask for a reset only if `is_expected`.
     async fn settle(&self, node: &Node, model: Model, is_expected: bool) -> Result<bool, BoxError> {
         let (projections, name) = (node.projections(), model.name());
         let mut all = projections.status().await;

@@ -187,7 +187,7 @@ impl Sink<Fact> for DatabaseSink {
     }
 }
 
-/// [`Model::Simple`]. Unless it `is_exact`, it stores no position, and skips the events that it has.
+/// [`Model::Simple`]. Unless it `is_exact`, it stores no position, and skips events that it has.
 pub(super) struct Simple {
     pub(super) sink: DatabaseSink,
     pub(super) is_exact: bool,

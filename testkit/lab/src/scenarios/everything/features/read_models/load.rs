@@ -136,7 +136,7 @@ impl ReadModels {
         }
     }
 
-    /// Installs a new version with a rolling restart, and keeps the load running until it takes over.
+    /// Installs a new version with a rolling restart. The load runs until it takes over.
     pub(super) async fn upgrade(&self, swarm: &Swarm, mut rng: Rng) {
         wait(rng.below(swarm.load_ms())).await;
         let world = swarm.primary();

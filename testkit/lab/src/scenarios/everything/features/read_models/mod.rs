@@ -1,8 +1,8 @@
 //! Projections into an outside database that is slow and fails, and an embedded read model on every
 //! node. An operator pauses, resets and upgrades them, and retries and discards poison events.
 //!
-//! - A read model has exactly the present history's entries, in order, without the discarded ones. One
-//!   that was rebuilt may lack deleted events, if its status says so.
+//! - A read model has exactly the present history's entries, in order, without the discarded ones.
+//!   One that was rebuilt may lack deleted events, if its status says so.
 //! - Each entry is live at least once, unless it was discarded.
 //! - After `wait_for`, readers see the write, also across a takeover, until a reset.
 //! - After a load, the newest versions are active and have no lag, errors or dead letters.

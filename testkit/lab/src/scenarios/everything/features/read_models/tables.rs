@@ -30,7 +30,7 @@ pub(super) struct Promise {
 /// The data of one version of a projection.
 #[derive(Default)]
 pub(super) struct Table {
-    /// The entries of each entity, each with the shard that has delivered it and its event's number.
+    /// The entries of each entity, with the shard that has delivered each, and its event's number.
     rows: BTreeMap<EntityId, Vec<(ShardId, Seq, Entry)>>,
     /// The token and the position of each shard.
     shards: BTreeMap<ShardId, ((Era, u64), Position)>,
@@ -46,8 +46,8 @@ impl Table {
         self.rows.get(id).into_iter().flatten().map(|(.., entry)| *entry).collect()
     }
 
-    /// Applies an event, or a deletion if there is no `fact`. Fails if the shard repeats an event or
-    /// goes back.
+    /// Applies an event, or a deletion if there is no `fact`. Fails if the shard repeats an event
+    /// or goes back.
     pub(super) fn apply(
         &mut self,
         shard: ShardId,
@@ -147,13 +147,13 @@ impl Tables {
     pub(super) fn check_promises(&self) -> Checked {
         let is_erased =
             |diary| self.all.values().any(|it| it.deleted.contains(&entities::id_of(diary)));
-        for promise @ Promise { model, diary, entry, began } in &self.promises {
+        for Promise { model, diary, entry, began } in &self.promises {
             let is_kept = |table: &Table| {
                 table.row(&entities::id_of(*diary)).contains(entry)
                     || table.reset_at >= Some(*began)
             };
             if !self.shown(*model).is_some_and(is_kept) && !is_erased(*diary) {
-                return violated(format!("L: readers lack {promise:?} after `wait_for`"));
+                return violated(format!("L: {model:?} lacks {entry:?} after `wait_for`"));
             }
         }
         Ok(())
