@@ -178,8 +178,10 @@ impl Feature for Locks {
             }
             Checked::Ok(())
         };
-        let clients: Vec<_> = (0..CLIENTS).map(|_| Client::new(swarm, rng.fork())).collect();
-        Box::pin(async move { try_join_all(clients.into_iter().map(&use_often)).await.map(drop) })
+        Box::pin(async move {
+            let clients = (0..CLIENTS).map(|_| use_often(Client::new(swarm, rng.fork())));
+            try_join_all(clients).await.map(drop)
+        })
     }
 
     fn check<'a>(&'a self, swarm: &'a Swarm, _: Rng) -> Step<'a> {
@@ -189,9 +191,8 @@ impl Feature for Locks {
             swarm.primary().retry_on_all(FREE_WITHIN, &lock.name(), acquire).await
         };
         Box::pin(async move {
-            let all =
-                (0..LOCKS).flat_map(|number| [1, PERMITS].map(|permits| Lock { number, permits }));
-            try_join_all(all.map(&is_free)).await?;
+            let both = |number| [1, PERMITS].map(|permits| is_free(Lock { number, permits }));
+            try_join_all((0..LOCKS).flat_map(both)).await?;
             if !self.grants.lock().is_empty() {
                 swarm.acted_on_all(Name::Locks);
             }
