@@ -98,6 +98,11 @@ impl Report {
     pub(crate) fn forget_position(&mut self) {
         (self.reached, self.needs_after) = (Position::ZERO, Position::ZERO);
     }
+
+    /// Returns whether the erasures up to a position have left the read model and its files.
+    pub(crate) fn has_erased(&self, position: Position) -> bool {
+        self.reached >= position && self.unflushed_after.is_none_or(|it| it >= position)
+    }
 }
 
 /// A worker's report, with its projection's name and version, and its shard.
@@ -372,9 +377,7 @@ impl Readers {
             let name = reader.name;
             let is_applied = report.reached >= position;
             Some(match silent {
-                _ if is_applied && report.unflushed_after.is_none_or(|it| it >= position) => {
-                    return None;
-                }
+                _ if report.has_erased(position) => return None,
                 Some(member) => ErasureObstacle::Silent(member.node),
                 None if report.error.is_some() => ErasureObstacle::Failing(name),
                 None if is_applied => ErasureObstacle::Unflushed(name),

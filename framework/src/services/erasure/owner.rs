@@ -15,7 +15,10 @@ use super::{
 };
 use crate::{
     entity::error::AskError,
-    services::{erasure_notice as notice, projection::inventory::Inventory},
+    services::{
+        erasure_notice as notice,
+        projection::{inventory::Inventory, monitor::ForeignWorkers},
+    },
 };
 
 /// The most erasures that are prepared at a time, in all shards and in one.
@@ -112,10 +115,13 @@ async fn ready(service: &Erasures, shard: ShardId, max: usize) -> Result<Ready, 
         owned.failures.lock().retain(|(entity, _), _| !erased.contains(entity));
     }
     let inventory = Inventory::read(&service.shared).await?;
+    let foreign = ForeignWorkers::of(&service.shared, service.cluster.as_ref(), shard).await;
     for open in unprepared {
         let readers = &service.shared.observed.readers;
         let behind = readers.erasure_obstacle(&open.kind, shard, open.position);
-        let behind = behind.filter(|_| open.flags & HAS_NOTICE != 0).map(|it| it.to_string());
+        let behind = behind.map(|it| it.to_string());
+        let behind = behind.or_else(|| foreign.obstacle(open.position));
+        let behind = behind.filter(|_| open.flags & HAS_NOTICE != 0);
         let waiting = behind.or_else(|| inventory.obstacle(&service.shared, &open.kind));
         if let Some(waiting) = waiting {
             service.state().prepare_errors.insert(shard, waiting);

@@ -34,7 +34,7 @@ mod ignored;
 pub(crate) mod inventory;
 mod metrics;
 mod missed;
-mod monitor;
+pub(crate) mod monitor;
 pub(crate) mod owner;
 mod parked;
 mod plan;

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use duractor_journal::{Member, ShardId};
+use duractor_journal::{Member, NodeId, Position, ShardId};
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
@@ -19,7 +19,7 @@ use crate::{
     runtime::{
         actor::deferred::delete_deferred,
         node_context::NodeContext,
-        readers::{Reader, Report},
+        readers::{NamedReport, Reader, Report},
     },
 };
 
@@ -82,6 +82,35 @@ pub(super) async fn gather(
         (member, answer.filter(|it| !it.is_stopped))
     };
     join_all([cluster.me()].into_iter().chain(others).map(ask)).await
+}
+
+/// A shard's workers that only other members run, as during a deployment.
+pub(crate) struct ForeignWorkers(Vec<(NodeId, NamedReport)>);
+
+impl ForeignWorkers {
+    pub(crate) async fn of(
+        shared: &Arc<NodeContext>,
+        cluster: Option<&Cluster>,
+        shard: ShardId,
+    ) -> Self {
+        let own = shared.observed.readers.all();
+        let is_foreign = |(name, version, of, report): &NamedReport| {
+            let is_own = own.iter().any(|it| it.name == name && it.version == *version);
+            *of == shard && !is_own && !report.is_retired
+        };
+        let mut workers = Vec::new();
+        for (member, answer) in gather(shared, cluster, Gather::default()).await {
+            let reports = answer.into_iter().flat_map(|it| it.reports).filter(is_foreign);
+            workers.extend(reports.map(|report| (member.node, report)));
+        }
+        Self(workers)
+    }
+
+    /// Returns why one of them may still have the entity that was erased at a position.
+    pub(crate) fn obstacle(&self, position: Position) -> Option<String> {
+        let (node, (name, ..)) = self.0.iter().find(|(_, it)| !it.3.has_erased(position))?;
+        Some(format!("the projection {name} on node {node} has not reached an erasure"))
+    }
 }
 
 async fn measure(shared: &Arc<NodeContext>) {
