@@ -54,6 +54,7 @@ const STAMP_SURVEYS: u32 = 6;
 /// The limit on repeated comparisons, because a nondeterministic `apply` always differs.
 const MAX_ROUNDS: u32 = 8;
 const TIMEOUT: Duration = Duration::from_secs(3);
+const CATCH_UP_POLL: Duration = Duration::from_secs(1);
 const SAVE_POLL: Duration = Duration::from_millis(10);
 const RESTARTS_AT_ONCE: usize = 256;
 /// The cluster level from which every member answers [`Program`].
@@ -127,8 +128,8 @@ struct Recheck {
 
 impl Recheck {
     async fn run(self, recorded: u64) {
-        let has_data = usage::has_kind(&*self.shared.journal, |kind| self.kind(kind).is_some());
-        let has_data = has_data.await.unwrap_or(true);
+        let has_data = || usage::has_kind(&*self.shared.journal, |kind| self.kind(kind).is_some());
+        let had_data = has_data().await.unwrap_or(true);
         let offload = self.shared.env.offload.clone();
         let Some(Some(program)) = self.shared.env.offload(move || offload.program()).await else {
             return;
@@ -141,7 +142,13 @@ impl Recheck {
                 Box::pin(std::future::ready((program, stamp.load(Relaxed))))
             });
         }
-        let mut is_due = has_data && recorded != program;
+        let mut is_due = recorded != program;
+        if is_due && self.cluster.is_some() {
+            self.catch_up().await;
+            is_due = had_data || has_data().await.unwrap_or(true);
+        } else {
+            is_due &= had_data;
+        }
         if is_due {
             renew();
         }
@@ -182,6 +189,17 @@ impl Recheck {
                 return;
             }
             sleep(INTERVAL).await;
+        }
+    }
+
+    /// Waits until the replicas list all their entities. After a restart, they apply their newest
+    /// entries only once they have a leader.
+    async fn catch_up(&self) {
+        let journal = &*self.shared.journal;
+        for shard in Vec::from_iter(usage::local_shards(journal)) {
+            while journal.has_replica(shard) && journal.barrier(shard).await.is_err() {
+                sleep(CATCH_UP_POLL).await;
+            }
         }
     }
 

@@ -21,7 +21,7 @@ const PAGE: usize = 4096;
 pub(super) const MAX_SEARCHED: usize = 1_000_000;
 
 /// Returns the shards of which this node has a replica.
-pub(super) fn local_shards(journal: &dyn Journal) -> impl Iterator<Item = ShardId> + Send + '_ {
+pub(crate) fn local_shards(journal: &dyn Journal) -> impl Iterator<Item = ShardId> + Send + '_ {
     (0..journal.shards()).map(ShardId).filter(|shard| journal.has_replica(*shard))
 }
 
