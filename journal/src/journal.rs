@@ -191,9 +191,10 @@ impl<'a> Parts<'a> {
 pub trait Journal: Send + Sync + 'static {
     /// Returns the journal's other parts. This is called often, so it must be cheap.
     ///
-    /// A wrapper returns the parts of the journal that it wraps, with its own in place of those that
-    /// it changes: `Parts { indexes: None, ..self.wrapped.parts() }`. One that alters ids or records
-    /// must replace or remove the archive, the indexes and the purger, which carry them too.
+    /// A wrapper returns the parts of the journal that it wraps, with its own in place of those
+    /// that it changes: `Parts { indexes: None, ..self.wrapped.parts() }`. One that alters ids or
+    /// records must replace or remove the archive, the indexes and the purger, which carry them
+    /// too.
     fn parts(&self) -> Parts<'_>;
 
     /// Returns the limits on a batch.
@@ -217,7 +218,8 @@ pub trait Journal: Send + Sync + 'static {
     /// method returns. Batches are ordered by call order.
     ///
     /// A single-node journal treats all acknowledgement levels the same. If there is `on_disk`, it
-    /// receives the acknowledgement of [`Ack::Leader`], and `done` reports whether the batch commits.
+    /// receives the acknowledgement of [`Ack::Leader`], and `done` reports whether the batch
+    /// commits.
     fn submit_batch(&self, batch: AppendBatch, ack: Ack, on_disk: Option<OnDisk>, done: AppendDone);
 
     /// Submits batches for several entities of one shard as an **atomic append**: either all are
@@ -225,8 +227,8 @@ pub trait Journal: Send + Sync + 'static {
     ///
     /// If any batch has a stale epoch or a wrong expected sequence number, every replica rejects
     /// all of them, and `done` receives that batch's error. Otherwise this behaves like
-    /// [`submit_batch`](Self::submit_batch): each batch is ordered among its entity's other batches,
-    /// and if the append is rejected, so are later batches for these entities.
+    /// [`submit_batch`](Self::submit_batch): each batch is ordered among its entity's other
+    /// batches, and if the append is rejected, so are later batches for these entities.
     ///
     /// There may be at most [`MAX_TOGETHER`](crate::record::MAX_TOGETHER) batches, each for a
     /// different entity, and together they must be within the limits of one batch (see
@@ -246,8 +248,8 @@ pub trait Journal: Send + Sync + 'static {
     fn replay(&self, entity: &EntityId, range: ReplayRange) -> RecordChunks;
 
     /// Returns the entity's highest sequence number and the sequence number up to which its events
-    /// are deleted. The latter may be too low if it is below `from`, so that a journal need not read
-    /// the entity's older history.
+    /// are deleted. The latter may be too low if it is below `from`, so that a journal need not
+    /// read the entity's older history.
     fn head_from(&self, entity: &EntityId, from: Seq) -> Pending<Head>;
 
     /// Returns the entities of a shard that have deleted events, in any order, each with the
@@ -268,8 +270,8 @@ pub trait Journal: Send + Sync + 'static {
         max: usize,
     ) -> Pending<Vec<EntityId>>;
 
-    /// Streams a shard's records after position `after` that match a filter, once each and in commit
-    /// order. The stream waits for new records and ends when the journal shuts down.
+    /// Streams a shard's records after position `after` that match a filter, once each and in
+    /// commit order. The stream waits for new records and ends when the journal shuts down.
     ///
     /// The pages advance even if nothing matches, and reach the [`end`](Journal::end) without
     /// further writes. Deleted events are skipped: a page has no event whose deletion completed

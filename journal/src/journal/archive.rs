@@ -22,9 +22,9 @@ pub trait Archive: Send + Sync {
 
     /// Reads a shard's changes after position `after`, up to `through` or about `max_bytes`.
     ///
-    /// Unlike [`follow`](super::Journal::follow), this reports deletions, and does not filter out deleted
-    /// events. `through` must come from a [`barrier`](super::Consensus::barrier) or a hold, and be applied
-    /// on this node.
+    /// Unlike [`follow`](super::Journal::follow), this reports deletions, and does not filter out
+    /// deleted events. `through` must come from a [`barrier`](super::Consensus::barrier) or a hold,
+    /// and be applied on this node.
     fn changes(
         &self,
         shard: ShardId,

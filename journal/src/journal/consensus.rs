@@ -77,8 +77,8 @@ pub trait Consensus: Send + Sync {
     /// as a singleton, has to wait this long.
     fn overlap(&self, shard: ShardId) -> Duration;
 
-    /// Returns how much longer writes under an epoch wait for this node's ownership to return, after
-    /// it has lapsed without another owner being known. Zero means that the epoch has ended.
+    /// Returns how much longer writes under an epoch wait for this node's ownership to return,
+    /// after it has lapsed without another owner being known. Zero means that the epoch has ended.
     ///
     /// If the ownership returns and this is still not zero, the owner may continue under the epoch.
     /// Work that must run on only one node at a time has to stop meanwhile.
@@ -106,8 +106,8 @@ pub trait Consensus: Send + Sync {
     ///
     /// # Errors
     ///
-    /// Returns [`JournalError::OutcomeUnknown`] or [`JournalError::NotLeader`] if this node does not
-    /// lead the shard until then.
+    /// Returns [`JournalError::OutcomeUnknown`] or [`JournalError::NotLeader`] if this node does
+    /// not lead the shard until then.
     fn on_all_voters(&self, shard: ShardId) -> Pending<()>;
 }
 

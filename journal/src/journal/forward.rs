@@ -43,7 +43,8 @@ macro_rules! forward_journal {
             epoch: $crate::Term, past_end: $crate::PastEnd) -> $crate::Pending<()>);
     };
     (replay $to:tt) => {
-        $crate::forward_journal!(@fn $to replay(entity: &$crate::EntityId, range: $crate::ReplayRange)
+        $crate::forward_journal!(@fn $to replay(entity: &$crate::EntityId,
+            range: $crate::ReplayRange)
             -> $crate::RecordChunks);
     };
     (head_from $to:tt) => {
@@ -54,11 +55,13 @@ macro_rules! forward_journal {
         $crate::forward_journal!(@fn $to deletions(shard: $crate::ShardId) -> $crate::Deletions);
     };
     (entities $to:tt) => {
-        $crate::forward_journal!(@fn $to entities(shard: $crate::ShardId, after: Option<&$crate::EntityId>, max: usize)
+        $crate::forward_journal!(@fn $to entities(shard: $crate::ShardId, after: Option<&$crate::EntityId>,
+            max: usize)
             -> $crate::Pending<Vec<$crate::EntityId>>);
     };
     (follow $to:tt) => {
-        $crate::forward_journal!(@fn $to follow(shard: $crate::ShardId, filter: $crate::follow::Filter,
+        $crate::forward_journal!(@fn $to follow(shard: $crate::ShardId,
+            filter: $crate::follow::Filter,
             after: $crate::Position) -> $crate::follow::Pages);
     };
     (end $to:tt) => {
@@ -66,6 +69,7 @@ macro_rules! forward_journal {
             -> $crate::Pending<$crate::Position>);
     };
     (shutdown $to:tt) => {
-        $crate::forward_journal!(@fn $to shutdown() -> ::std::pin::Pin<Box<dyn Future<Output = ()> + Send>>);
+        $crate::forward_journal!(@fn $to shutdown()
+            -> ::std::pin::Pin<Box<dyn Future<Output = ()> + Send>>);
     };
 }

@@ -1,5 +1,5 @@
-//! The methods that callers of a journal use. Each follows from the [`Journal`] trait or from one of
-//! its [`Parts`](super::Parts), so no implementation can get it wrong.
+//! The methods that callers of a journal use. Each follows from the [`Journal`] trait or from one
+//! of its [`Parts`](super::Parts), so no implementation can get it wrong.
 
 use std::{sync::Arc, time::Duration};
 

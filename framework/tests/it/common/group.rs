@@ -319,7 +319,10 @@ impl Consensus for View {
     untimed_ownership!();
 
     fn barrier(&self, _: ShardId) -> Pending<Position> {
-        Box::pin(std::future::ready(Ok(Position::ZERO)))
+        match self.seen().stalled {
+            true => Box::pin(std::future::pending()),
+            false => Box::pin(std::future::ready(Ok(Position::ZERO))),
+        }
     }
 
     fn on_all_voters(&self, _: ShardId) -> Pending<()> {
