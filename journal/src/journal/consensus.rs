@@ -8,6 +8,8 @@ use futures_util::{
 };
 
 use super::{Journal, Pending};
+#[cfg(doc)]
+use crate::error::JournalError;
 use crate::{
     id::{EntityId, Position, ShardId, Term},
     transport::Member,
@@ -112,9 +114,10 @@ pub trait Consensus: Send + Sync {
 }
 
 /// Declares that only one node uses a journal, which gives it a [`Consensus`] in which that node
-/// always owns every shard.
+/// always owns every shard. A wrapper returns the wrapped journal's consensus instead.
 pub trait SingleNode: Journal {}
 
+#[diagnostic::do_not_recommend]
 impl<J: SingleNode> Consensus for J {
     fn ownerships(&self) -> Ownerships {
         owned_forever(self.shard_map().count())

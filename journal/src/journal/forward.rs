@@ -1,7 +1,7 @@
 //! The macro with which a wrapper passes methods on to the journal that it wraps.
 
-/// Implements the listed methods of [`Journal`](crate::Journal) by calling another journal, which
-/// the given fields of `self` point to: `forward_journal!(.stores.journal => limits claim)`.
+/// Implements the listed methods of [`Journal`](crate::Journal) by calling the journal in a field of
+/// `self`, as in `forward_journal!(.wrapped => parts limits claim);`.
 #[macro_export]
 macro_rules! forward_journal {
     (.$($field:tt).+ => $($method:ident)+) => {
@@ -10,7 +10,9 @@ macro_rules! forward_journal {
     (@each $to:tt $($method:ident)+) => { $($crate::forward_journal!($method $to);)+ };
     (@fn [$($to:tt)+] $name:ident($($argument:ident: $type:ty),*) $(-> $result:ty)?) => {
         fn $name(&self, $($argument: $type),*) $(-> $result)? {
-            $crate::Journal::$name(&*self.$($to)+, $($argument),*)
+            #[allow(unused_imports)]
+            use $crate::Journal as _;
+            self.$($to)+.$name($($argument),*)
         }
     };
     (parts $to:tt) => {

@@ -157,7 +157,7 @@ async fn erasure_waits_for_a_read_model_that_only_another_node_has() {
         if status.waiting_for.is_some_and(|it| it.contains("amounts on node 2")) {
             break;
         }
-        sleep(SETTLE).await;
+        sleep(millis(100)).await;
     }
     model.tables().holds_batches = false;
     owner.wait_erased(&id("a")).await.unwrap();
