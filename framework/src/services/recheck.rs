@@ -54,7 +54,7 @@ const STAMP_SURVEYS: u32 = 6;
 /// The limit on repeated comparisons, because a nondeterministic `apply` always differs.
 const MAX_ROUNDS: u32 = 8;
 const TIMEOUT: Duration = Duration::from_secs(3);
-const CATCH_UP_POLL: Duration = Duration::from_secs(1);
+const CATCH_UP_POLL: Duration = Duration::from_millis(100);
 const SAVE_POLL: Duration = Duration::from_millis(10);
 const RESTARTS_AT_ONCE: usize = 256;
 /// The cluster level from which every member answers [`Program`].
@@ -142,13 +142,8 @@ impl Recheck {
                 Box::pin(std::future::ready((program, stamp.load(Relaxed))))
             });
         }
-        let mut is_due = recorded != program;
-        if is_due && self.cluster.is_some() {
-            self.catch_up().await;
-            is_due = had_data || has_data().await.unwrap_or(true);
-        } else {
-            is_due &= had_data;
-        }
+        let mut is_due = had_data && recorded != program;
+        let mut may_be_behind = !had_data && recorded != program && self.cluster.is_some();
         if is_due {
             renew();
         }
@@ -164,7 +159,7 @@ impl Recheck {
                 }
             }
             was_mixed = is_mixed;
-            let is_settled = !is_due && !is_mixed;
+            let is_settled = !is_due && !is_mixed && !may_be_behind;
             if is_recorded != is_settled {
                 is_recorded = is_settled;
                 self.record(if is_settled { program } else { NONE }).await;
@@ -188,7 +183,15 @@ impl Recheck {
             if self.cluster.is_none() {
                 return;
             }
-            sleep(INTERVAL).await;
+            if !may_be_behind {
+                sleep(INTERVAL).await;
+            } else if timeout(INTERVAL, self.catch_up()).await.is_ok() {
+                may_be_behind = false;
+                if has_data().await.unwrap_or(true) {
+                    renew();
+                    is_due = true;
+                }
+            }
         }
     }
 
