@@ -5,7 +5,7 @@ use duractor::{
     inspect::{CallChange, CallInfo},
 };
 
-use super::{EntityPath, KeyParams, PageParams, failed_change, name, problems, visible};
+use super::{Addressed, EntityPath, KeyParams, PageParams, failed_change, name, problems, visible};
 use crate::{
     api::{CallChanged, CallPage, CallRequest, PendingCall},
     routes::prelude::*,
@@ -54,12 +54,10 @@ pub(super) fn pending_call(call: CallInfo, node: &Node, user: &User) -> PendingC
 async fn retry_call(
     State(context): State<Shared>,
     Extension(user): Extension<User>,
-    Extension(scope): Extension<Scope>,
-    Path(path): Path<EntityPath>,
-    Query(KeyParams { key }): Query<KeyParams>,
+    Addressed(id): Addressed,
     JsonBody(CallRequest { number, .. }): JsonBody<CallRequest>,
 ) -> ApiResult<CallChanged> {
-    change(&context, &user, &path.id(&scope, key)?, number, CallChange::Retry).await?;
+    change(&context, &user, &id, number, CallChange::Retry).await?;
     Ok(Json(CallChanged { message: format!("call {number} is due now") }))
 }
 
@@ -70,12 +68,10 @@ async fn retry_call(
 async fn fail_call(
     State(context): State<Shared>,
     Extension(user): Extension<User>,
-    Extension(scope): Extension<Scope>,
-    Path(path): Path<EntityPath>,
-    Query(KeyParams { key }): Query<KeyParams>,
+    Addressed(id): Addressed,
     JsonBody(CallRequest { number, reason }): JsonBody<CallRequest>,
 ) -> ApiResult<CallChanged> {
-    change(&context, &user, &path.id(&scope, key)?, number, CallChange::Fail { reason }).await?;
+    change(&context, &user, &id, number, CallChange::Fail { reason }).await?;
     let message = format!("call {number} will fail, unless an attempt that is running succeeds");
     Ok(Json(CallChanged { message }))
 }

@@ -2,7 +2,7 @@
 
 use duractor::AskError;
 
-use super::{EntityPath, KeyParams, failed_change, require_stored};
+use super::{Addressed, EntityPath, KeyParams, failed_change, require_stored};
 use crate::{api::Deleted, routes::prelude::*};
 
 pub(super) fn register(registry: &mut Registry) {
@@ -16,12 +16,9 @@ pub(super) fn register(registry: &mut Registry) {
 async fn delete_entity(
     State(context): State<Shared>,
     Extension(user): Extension<User>,
-    Extension(scope): Extension<Scope>,
-    Path(path): Path<EntityPath>,
-    Query(KeyParams { key }): Query<KeyParams>,
+    Addressed(id): Addressed,
     JsonBody(_): JsonBody<Reason>,
 ) -> ApiResult<Deleted> {
-    let id = path.id(&scope, key)?;
     let node = context.node()?;
     let deleted = node.inspect().delete(&id).await;
     if matches!(deleted, Ok(false) | Err(AskError::UnknownCommand { .. })) {

@@ -2,7 +2,7 @@
 
 use duractor::erasure::{self, EraseError, ErasureStatus};
 
-use super::{EntityPath, KeyParams, problems, window::Window};
+use super::{Addressed, EntityPath, KeyParams, problems, window::Window};
 use crate::{
     api::{EraseRequest, ErasureInfo, ErasureStage, Erasures},
     routes::prelude::*,
@@ -20,12 +20,9 @@ pub(super) fn register(registry: &mut Registry) {
     responses((status = OK, description = "The erasure is committed", body = ErasureInfo)))]
 async fn erase_entity(
     State(context): State<Shared>,
-    Extension(scope): Extension<Scope>,
-    Path(path): Path<EntityPath>,
-    Query(KeyParams { key }): Query<KeyParams>,
+    Addressed(id): Addressed,
     JsonBody(EraseRequest { force, .. }): JsonBody<EraseRequest>,
 ) -> ApiResult<ErasureInfo> {
-    let id = path.id(&scope, key)?;
     let node = context.node()?;
     match if force { node.force_erase(&id).await } else { node.erase(&id).await } {
         Ok(status) => Ok(Json(info(status))),
@@ -41,11 +38,8 @@ async fn erase_entity(
     responses((status = OK, description = "The progress", body = ErasureInfo)))]
 async fn erasure_status(
     State(context): State<Shared>,
-    Extension(scope): Extension<Scope>,
-    Path(path): Path<EntityPath>,
-    Query(KeyParams { key }): Query<KeyParams>,
+    Addressed(id): Addressed,
 ) -> ApiResult<ErasureInfo> {
-    let id = path.id(&scope, key)?;
     let status = context.node()?.erasure_status(&id).await?;
     let not_erased = || ErrorCode::NotFound.because(format!("{id} has not been erased"));
     status.map(info).map(Json).ok_or_else(not_erased)

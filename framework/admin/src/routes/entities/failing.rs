@@ -5,7 +5,7 @@ use duractor::{
     inspect::{Ending, FailingWork, WorkName},
 };
 
-use super::{EntityPath, KeyParams, failed_change, name, problems, visible};
+use super::{Addressed, EntityPath, KeyParams, failed_change, name, problems, visible};
 use crate::{
     api::{FailDeliveryRequest, FailReminderRequest, Failing, FailingList, WorkEnded},
     routes::prelude::*,
@@ -66,12 +66,10 @@ async fn failing_work(
 async fn fail_delivery(
     State(context): State<Shared>,
     Extension(user): Extension<User>,
-    Extension(scope): Extension<Scope>,
-    Path(path): Path<EntityPath>,
-    Query(KeyParams { key }): Query<KeyParams>,
+    Addressed(id): Addressed,
     JsonBody(FailDeliveryRequest { number, reason }): JsonBody<FailDeliveryRequest>,
 ) -> ApiResult<WorkEnded> {
-    end(&context, &user, &path.id(&scope, key)?, WorkName::Delivery(number), &reason).await
+    end(&context, &user, &id, WorkName::Delivery(number), &reason).await
 }
 
 /// Attempts a reminder that is due once more, and abandons that occurrence if it is rejected.
@@ -81,12 +79,10 @@ async fn fail_delivery(
 async fn fail_reminder(
     State(context): State<Shared>,
     Extension(user): Extension<User>,
-    Extension(scope): Extension<Scope>,
-    Path(path): Path<EntityPath>,
-    Query(KeyParams { key }): Query<KeyParams>,
+    Addressed(id): Addressed,
     JsonBody(FailReminderRequest { name, reason }): JsonBody<FailReminderRequest>,
 ) -> ApiResult<WorkEnded> {
-    end(&context, &user, &path.id(&scope, key)?, WorkName::Reminder(name), &reason).await
+    end(&context, &user, &id, WorkName::Reminder(name), &reason).await
 }
 
 async fn end(

@@ -20,6 +20,7 @@ mod top;
 mod window;
 mod workflows;
 
+use axum::{extract::FromRequestParts, http::request::Parts};
 use duractor::{
     AskError, EntityId, Seq,
     cluster::Member,
@@ -91,6 +92,20 @@ impl EntityPath {
     }
 }
 
+/// The entity that [`EntityPath`] and [`KeyParams`] name, within the request's [`Scope`].
+struct Addressed(EntityId);
+
+impl FromRequestParts<Shared> for Addressed {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, state: &Shared) -> Result<Self, ApiError> {
+        let Path(path) = Path::<EntityPath>::from_request_parts(parts, state).await?;
+        let Query(query) = Query::<KeyParams>::from_request_parts(parts, state).await?;
+        let unscoped = || ErrorCode::Forbidden.because("this route does not know the tenant");
+        path.id(parts.extensions.get::<Scope>().ok_or_else(unscoped)?, query.key).map(Self)
+    }
+}
+
 impl PageParams {
     /// Returns `after`. An empty one selects the first page.
     fn after(&self) -> Option<&str> {
@@ -133,11 +148,8 @@ fn failed_change(entity: &EntityId, error: AskError, user: &User, if_unknown: St
 async fn entity(
     State(context): State<Shared>,
     Extension(user): Extension<User>,
-    Extension(scope): Extension<Scope>,
-    Path(path): Path<EntityPath>,
-    Query(KeyParams { key }): Query<KeyParams>,
+    Addressed(id): Addressed,
 ) -> ApiResult<EntitySummary> {
-    let id = path.id(&scope, key)?;
     let node = context.node()?;
     let info = node.inspect().entity(&id).await?.ok_or_else(|| not_stored(&id))?;
     let error = info.work.as_ref().err().cloned();

@@ -5,7 +5,7 @@ use duractor::{
     projection::{DeadLetter, ProjectionError, ProjectionName, ProjectionStatus, WorkerStatus},
 };
 
-use super::{EntityPath, KeyParams, name, visible, window::Window};
+use super::{Addressed, EntityPath, KeyParams, name, visible, window::Window};
 use crate::{
     api::{
         DeadLetterInfo, DeadLetterRequest, DeadLetters, ProjectionInfo, ProjectionList,
@@ -168,12 +168,9 @@ async fn retry_dead_letters(
     responses((status = OK, description = "The retry is committed", body = Done)))]
 async fn retry_dead_letter(
     State(context): State<Shared>,
-    Extension(scope): Extension<Scope>,
-    Path(path): Path<EntityPath>,
-    Query(KeyParams { key }): Query<KeyParams>,
+    Addressed(entity): Addressed,
     JsonBody(DeadLetterRequest { projection, version, .. }): JsonBody<DeadLetterRequest>,
 ) -> ApiResult<Done> {
-    let entity = path.id(&scope, key)?;
     let projections = context.node()?.projections();
     match projections.retry(target(&projection, version), Some(&entity)).await? {
         0 => Err(ProjectionError::NotParked { name: projection, entity }.into()),
@@ -187,12 +184,9 @@ async fn retry_dead_letter(
     responses((status = OK, description = "The event is discarded", body = Done)))]
 async fn discard_dead_letter(
     State(context): State<Shared>,
-    Extension(scope): Extension<Scope>,
-    Path(path): Path<EntityPath>,
-    Query(KeyParams { key }): Query<KeyParams>,
+    Addressed(entity): Addressed,
     JsonBody(DeadLetterRequest { projection, version, seq, .. }): JsonBody<DeadLetterRequest>,
 ) -> ApiResult<Done> {
-    let entity = path.id(&scope, key)?;
     let projections = context.node()?.projections();
     let seq = seq.ok_or_else(|| ErrorCode::InvalidRequest.because("the field `seq` is missing"))?;
     projections.discard_event(target(&projection, version), &entity, Seq(seq)).await?;

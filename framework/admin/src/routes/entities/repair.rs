@@ -3,8 +3,8 @@
 use duractor::{EntityId, inspect::Retry};
 
 use super::{
-    EntityPath, KeyParams, PageParams, abandoned, failed_change, invalid_after, not_stored,
-    problems, quarantined, require_stored,
+    Addressed, EntityPath, KeyParams, PageParams, abandoned, failed_change, invalid_after,
+    not_stored, problems, quarantined, require_stored,
 };
 use crate::{
     api::{
@@ -51,12 +51,9 @@ async fn quarantine(
     responses((status = OK, description = "The entity is not quarantined", body = Released)))]
 async fn release(
     State(context): State<Shared>,
-    Extension(scope): Extension<Scope>,
-    Path(path): Path<EntityPath>,
-    Query(KeyParams { key }): Query<KeyParams>,
+    Addressed(id): Addressed,
     JsonBody(_): JsonBody<Reason>,
 ) -> ApiResult<Released> {
-    let id = path.id(&scope, key)?;
     let node = context.node()?;
     let released = node.inspect().clear_quarantine(&id).await?;
     let message = if released {
@@ -95,12 +92,9 @@ async fn abandoned_deliveries(
 async fn retry_deliveries(
     State(context): State<Shared>,
     Extension(user): Extension<User>,
-    Extension(scope): Extension<Scope>,
-    Path(path): Path<EntityPath>,
-    Query(KeyParams { key }): Query<KeyParams>,
+    Addressed(id): Addressed,
     JsonBody(RetryRequest { number: only, force, .. }): JsonBody<RetryRequest>,
 ) -> ApiResult<Retries> {
-    let id = path.id(&scope, key)?;
     let results = context.node()?.inspect().retry_deliveries(&id, only, force).await;
     let if_unknown = format!(
         "the node that runs {id} has not registered its kind, or runs a release that cannot retry \
@@ -136,12 +130,9 @@ async fn retry_deliveries(
 async fn discard_deliveries(
     State(context): State<Shared>,
     Extension(user): Extension<User>,
-    Extension(scope): Extension<Scope>,
-    Path(path): Path<EntityPath>,
-    Query(KeyParams { key }): Query<KeyParams>,
+    Addressed(id): Addressed,
     JsonBody(DiscardRequest { number, .. }): JsonBody<DiscardRequest>,
 ) -> ApiResult<WorkEnded> {
-    let id = path.id(&scope, key)?;
     let node = context.node()?;
     require_stored(node, &id).await?;
     let discarded = node.inspect().discard_deliveries(&id, number).await;

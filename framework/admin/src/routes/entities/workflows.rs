@@ -6,8 +6,8 @@ use duractor::{
 };
 
 use super::{
-    EntityPath, KeyParams, PageParams, contents::EventParams, failed_change, name, not_stored,
-    problems, require_stored, visible,
+    Addressed, EntityPath, KeyParams, PageParams, contents::EventParams, failed_change, name,
+    not_stored, problems, require_stored, visible,
 };
 use crate::{
     api::{Done, FailedAttempt, WorkflowEntry, WorkflowPage, WorkflowRun, WorkflowTimeline},
@@ -145,12 +145,9 @@ fn entry(it: Entry) -> WorkflowEntry {
 async fn restart_workflow(
     State(context): State<Shared>,
     Extension(user): Extension<User>,
-    Extension(scope): Extension<Scope>,
-    Path(path): Path<EntityPath>,
-    Query(KeyParams { key }): Query<KeyParams>,
+    Addressed(id): Addressed,
     JsonBody(Reason { reason }): JsonBody<Reason>,
 ) -> ApiResult<Done> {
-    let id = path.id(&scope, key)?;
     match change(&context, &user, &id, WorkflowChange::Restart, &reason).await? {
         true => Ok(Json(Done { message: format!("restarted {id}") })),
         false => Err(ErrorCode::Rejected.because(format!("{id} is not quarantined"))),
@@ -165,12 +162,9 @@ async fn restart_workflow(
 async fn terminate_workflow(
     State(context): State<Shared>,
     Extension(user): Extension<User>,
-    Extension(scope): Extension<Scope>,
-    Path(path): Path<EntityPath>,
-    Query(KeyParams { key }): Query<KeyParams>,
+    Addressed(id): Addressed,
     JsonBody(Reason { reason }): JsonBody<Reason>,
 ) -> ApiResult<Done> {
-    let id = path.id(&scope, key)?;
     let message = match change(&context, &user, &id, WorkflowChange::Terminate, &reason).await? {
         true => format!("terminated {id}"),
         false => format!("{id} is not running"),
