@@ -32,31 +32,20 @@ pub(crate) struct SendFarewell {
     to: String,
 }
 
-#[derive(Command)]
-#[command(reply = u64)]
-struct Book {
-    cents: u64,
-}
-
 #[derive(Event)]
 struct Booked(u64);
 
 struct Ledger;
 
-impl EventSourced for Ledger {
-    const KIND: &'static str = "ledger";
-    type State = u64;
-    type Event = Booked;
-    type Commands = (Book,);
-
+#[entity(kind = "ledger")]
+impl Ledger {
     fn apply(total: &mut u64, Booked(cents): &Booked) {
         *total += cents;
     }
-}
 
-impl Handle<Book> for Ledger {
-    fn handle(&self, _: &u64, book: Book, _: &Context) -> Effect<Self, u64> {
-        Self::persist(Booked(book.cents)).reply(|total| *total)
+    #[command]
+    fn book(cents: u64) -> Effect<Self, u64> {
+        Self::persist(Booked(cents)).reply(|total| *total)
     }
 }
 

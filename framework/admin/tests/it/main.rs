@@ -12,6 +12,8 @@ mod erasure;
 mod events;
 mod export;
 mod growing;
+#[path = "../../../../testkit/tests/it/macros.rs"]
+mod macros;
 mod metrics;
 mod notes;
 mod own_recorder;

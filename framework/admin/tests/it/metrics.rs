@@ -66,11 +66,7 @@ impl EventSourced for Stuck {
     }
 }
 
-impl Handle<Wait> for Stuck {
-    fn handle(&self, (): &(), wait: Wait, _: &Context) -> Effect<Self, ()> {
-        Effect::stash(wait)
-    }
-}
+handler!(Stuck, Wait, |(), wait, _| Effect::stash(wait));
 
 #[tokio::test]
 async fn standalone_nodes_in_one_process_report_their_own_commands_and_journals() {

@@ -22,4 +22,4 @@ pub(crate) use http_body_util::BodyExt;
 pub(crate) use serde_json::{Value, json};
 pub(crate) use tokio::time::timeout;
 
-pub(crate) use crate::support::*;
+pub(crate) use crate::{macros::*, support::*};

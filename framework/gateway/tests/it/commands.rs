@@ -48,11 +48,7 @@ async fn invalid_listing_is_an_error() {
     #[command(reply = ())]
     struct Unlisted;
 
-    impl Handle<Unlisted> for Counter {
-        fn handle(&self, _: &i64, _: Unlisted, _: &Context) -> Effect<Self, ()> {
-            Effect::reply(())
-        }
-    }
+    handler!(Counter, Unlisted, |_, _, _| Effect::reply(()));
 
     let (node, _dir) = node(EntitySettings::default()).await;
     let error = |gateway: Gateway| gateway.into_router().unwrap_err().to_string();

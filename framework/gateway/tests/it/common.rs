@@ -19,58 +19,33 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
+pub(crate) use crate::macros::*;
+
 /// A limit on waiting, so that a broken test fails instead of hanging.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 #[derive(Event)]
 pub(crate) struct Added(i64);
 
-#[derive(Command)]
-#[command(reply = i64)]
-pub(crate) struct Add(pub(crate) i64);
-
-#[derive(Command)]
-#[command(reply = i64)]
-pub(crate) struct Get;
-
-#[derive(Command)]
-#[command(reply = ())]
-pub(crate) struct Delete;
-
-/// Never replies.
-#[derive(Command)]
-#[command(reply = ())]
-pub(crate) struct Hang;
+commands! {
+    pub(crate) struct Add(pub(crate) i64) -> i64;
+    pub(crate) struct Get -> i64;
+    pub(crate) struct Delete -> ();
+    /// Never replies.
+    pub(crate) struct Hang -> ();
+    pub(crate) struct Echo(Vec<Tree>) -> Vec<Tree>;
+    /// Has a field that needs a self-describing format.
+    pub(crate) struct Note { details: Value, rank: Option<u8> } -> (Value, Option<u8>);
+    /// Adds 1, and replies with a text of this length.
+    pub(crate) struct Pad(pub(crate) usize) -> String;
+    /// Adds 1. Its `Value` makes all its fields travel as JSON.
+    pub(crate) struct Plant { id: u64, trees: Vec<Tree>, details: Option<Value> }
+        -> (u64, Vec<Tree>);
+}
 
 #[derive(Command)]
 #[command(name = "panic now/{x}", reply = ())]
 pub(crate) struct Panic;
-
-#[derive(Command)]
-#[command(reply = Vec<Tree>)]
-pub(crate) struct Echo(Vec<Tree>);
-
-/// Has a field that needs a self-describing format.
-#[derive(Command)]
-#[command(reply = (Value, Option<u8>))]
-pub(crate) struct Note {
-    details: Value,
-    rank: Option<u8>,
-}
-
-/// Adds 1, and replies with a text of this length.
-#[derive(Command)]
-#[command(reply = String)]
-pub(crate) struct Pad(pub(crate) usize);
-
-/// Adds 1. Its `Value` makes all its fields travel as JSON.
-#[derive(Command)]
-#[command(reply = (u64, Vec<Tree>))]
-pub(crate) struct Plant {
-    id: u64,
-    trees: Vec<Tree>,
-    details: Option<Value>,
-}
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Tree {
@@ -98,32 +73,17 @@ impl EventSourced for Counter {
     }
 }
 
-macro_rules! handlers {
-    ($($command:ty: |$total:pat_param, $it:pat_param| $effect:expr;)*) => {$(
-        impl Handle<$command> for Counter {
-            fn handle(
-                &self,
-                $total: &i64,
-                $it: $command,
-                _: &Context,
-            ) -> Effect<Self, <$command as Command>::Reply> {
-                $effect
-            }
-        }
-    )*};
-}
-
-handlers! {
-    Add: |_, Add(by)| Self::persist(Added(by)).reply(|total| *total);
-    Get: |total, _| Effect::reply(*total);
-    Delete: |_, _| Self::persist(Added(0)).delete().no_reply();
-    Hang: |_, hang| Effect::stash(hang);
-    Panic: |_, _| panic!("a secret");
-    Echo: |_, Echo(trees)| Effect::reply(trees);
-    Note: |_, note| Effect::reply((note.details, note.rank));
-    Pad: |_, Pad(bytes)| Self::persist(Added(1)).reply(move |_| "x".repeat(bytes));
-    Plant: |_, Plant { id, trees, .. }| Self::persist(Added(1)).reply(move |_| (id, trees));
-}
+handler!(Counter, Add, |_, Add(by), _| Self::persist(Added(by)).reply(|total| *total));
+handler!(Counter, Get, |total, _, _| Effect::reply(*total));
+handler!(Counter, Delete, |_, _, _| Self::persist(Added(0)).delete().no_reply());
+handler!(Counter, Hang, |_, hang, _| Effect::stash(hang));
+handler!(Counter, Panic, |_, _, _| panic!("a secret"));
+handler!(Counter, Echo, |_, Echo(trees), _| Effect::reply(trees));
+handler!(Counter, Note, |_, note, _| Effect::reply((note.details, note.rank)));
+handler!(Counter, Pad, |_, pad, _| Self::persist(Added(1)).reply(move |_| "x".repeat(pad.0)));
+handler!(Counter, Plant, |_, Plant { id, trees, .. }, _| {
+    Self::persist(Added(1)).reply(move |_| (id, trees))
+});
 
 pub(crate) async fn allow(_: Access) -> Result<Metadata, Denied> {
     Ok(Metadata::new())

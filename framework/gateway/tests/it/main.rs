@@ -7,6 +7,8 @@ mod commands;
 mod common;
 mod idempotency;
 mod integers;
+#[path = "../../../../testkit/tests/it/macros.rs"]
+mod macros;
 mod openapi;
 mod streams;
 mod workflows;

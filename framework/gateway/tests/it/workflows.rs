@@ -10,16 +10,9 @@ use serde_json::json;
 
 use crate::common::*;
 
-#[derive(Command)]
-#[command(reply = Option<String>)]
-struct Review {
-    title: String,
-}
-
-#[derive(Command)]
-#[command(reply = ())]
-struct Approve {
-    by: String,
+commands! {
+    struct Review { title: String } -> Option<String>;
+    struct Approve { by: String } -> ();
 }
 
 impl Workflow for Review {
@@ -78,14 +71,9 @@ async fn workflow_is_started_signalled_cancelled_and_awaited() {
     assert_eq!(internal.rejection(), (404, "not-found"));
 }
 
-#[derive(Command)]
-#[command(reply = ())]
-struct Tally;
-
-#[derive(Command)]
-#[command(reply = u64)]
-struct Add {
-    by: u64,
+commands! {
+    struct Tally -> ();
+    struct Add { by: u64 } -> u64;
 }
 
 impl Workflow for Tally {

@@ -83,14 +83,12 @@ impl EventSourced for Gated {
     fn apply((): &mut (), _: &Noted) {}
 }
 
-impl Handle<Note> for Gated {
-    fn handle(&self, (): &(), Note(text): Note, _: &Context) -> Effect<Self, usize> {
-        tokio::task::block_in_place(|| {
-            drop(GATE.1.wait_timeout_while(GATE.0.lock().unwrap(), PATIENCE, |open| !*open));
-        });
-        Self::persist(Noted { text }).reply_with(0)
-    }
-}
+handler!(Gated, Note, |(), Note(text), _| {
+    tokio::task::block_in_place(|| {
+        drop(GATE.1.wait_timeout_while(GATE.0.lock().unwrap(), PATIENCE, |open| !*open));
+    });
+    Self::persist(Noted { text }).reply_with(0)
+});
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn open_transaction_is_listed_until_it_is_decided() {

@@ -17,22 +17,13 @@ struct Posted {
     text: String,
 }
 
-/// Delivers each text to the box `to`, and sets a reminder.
-#[derive(Command)]
-#[command(reply = ())]
-struct Post {
-    to: String,
-    texts: Vec<String>,
+commands! {
+    /// Delivers each text to the box `to`, and sets a reminder.
+    struct Post { to: String, texts: Vec<String> } -> ();
+    /// Delivers a text, and asks for the outcome.
+    struct PostTracked(String) -> ();
+    struct Arrived(Outcome<Note>) -> ();
 }
-
-/// Delivers a text, and asks for the outcome.
-#[derive(Command)]
-#[command(reply = ())]
-struct PostTracked(String);
-
-#[derive(Command)]
-#[command(reply = ())]
-struct Arrived(Outcome<Note>);
 
 impl From<Outcome<Note>> for Arrived {
     fn from(outcome: Outcome<Note>) -> Self {
@@ -59,29 +50,20 @@ impl EventSourced for Senders {
     }
 }
 
-impl Handle<Post> for Senders {
-    fn handle(&self, _: &Vec<String>, Post { to, texts }: Post, _: &Context) -> Effect<Self, ()> {
-        let later = Post { to: to.clone(), texts: Vec::new() };
-        let posted = Self::persist(Posted { text: to.clone() });
-        let posted = posted.remind_after("later", Duration::from_secs(3600), later);
-        texts
-            .into_iter()
-            .fold(posted, |it, text| it.deliver::<Boxes, _>(&to, Note(text)))
-            .no_reply()
-    }
-}
+handler!(Senders, Post, |_, Post { to, texts }, _| {
+    let later = Post { to: to.clone(), texts: Vec::new() };
+    let posted = Self::persist(Posted { text: to.clone() });
+    let posted = posted.remind_after("later", Duration::from_secs(3600), later);
+    texts.into_iter().fold(posted, |it, text| it.deliver::<Boxes, _>(&to, Note(text))).no_reply()
+});
 
-impl Handle<PostTracked> for Senders {
-    fn handle(&self, _: &Vec<String>, post: PostTracked, _: &Context) -> Effect<Self, ()> {
-        Effect::nothing().deliver_then::<Boxes, _, Arrived>("tracked", Note(post.0)).no_reply()
-    }
-}
+handler!(Senders, PostTracked, |_, post, _| {
+    Effect::nothing().deliver_then::<Boxes, _, Arrived>("tracked", Note(post.0)).no_reply()
+});
 
-impl Handle<Arrived> for Senders {
-    fn handle(&self, _: &Vec<String>, arrived: Arrived, _: &Context) -> Effect<Self, ()> {
-        Self::persist(Posted { text: format!("arrived: {}", arrived.0.reply().is_ok()) }).no_reply()
-    }
-}
+handler!(Senders, Arrived, |_, arrived, _| {
+    Self::persist(Posted { text: format!("arrived: {}", arrived.0.reply().is_ok()) }).no_reply()
+});
 
 /// A receiver with a durable state.
 struct Boxes;
@@ -96,12 +78,10 @@ impl DurableState for Boxes {
     }
 }
 
-impl Handle<Note> for Boxes {
-    fn handle(&self, texts: &Vec<String>, Note(text): Note, _: &Context) -> Effect<Self, usize> {
-        assert!(text != SECRET, "cannot handle {SECRET}");
-        Self::update(texts, |texts| texts.push(text)).reply(Vec::len)
-    }
-}
+handler!(Boxes, Note, |texts, Note(text), _| {
+    assert!(text != SECRET, "cannot handle {SECRET}");
+    Self::update(texts, |texts| texts.push(text)).reply(Vec::len)
+});
 
 fn with_all(builder: NodeBuilder) -> NodeBuilder {
     builder.register(Senders).register(Boxes)

@@ -101,11 +101,9 @@ impl EventSourced for Patient {
     fn apply((): &mut (), _: &Posted) {}
 }
 
-impl Handle<PostTracked> for Patient {
-    fn handle(&self, (): &(), post: PostTracked, _: &Context) -> Effect<Self, ()> {
-        Effect::nothing().deliver::<super::Boxes, _>("1", Note(post.0)).no_reply()
-    }
-}
+handler!(Patient, PostTracked, |(), post, _| {
+    Effect::nothing().deliver::<super::Boxes, _>("1", Note(post.0)).no_reply()
+});
 
 #[tokio::test]
 async fn failing_delivery_is_reported_until_an_operator_ends_it() {

@@ -107,14 +107,15 @@ mod slow {
             until(async || matches!(stale(served).await, Err(AskError::Erased { .. }))).await;
         }
         let waits = |it: &Value| {
-            let pending = it["pending_nodes"].as_array().unwrap();
-            it["overdue"] == true && pending.len() == 1 && pending[0]["node"] == 3
+            it["overdue"] == true && it["waiting_for"].to_string().contains("node 3 does not respond")
         };
         nodes[0].until(&format!("{ROUTE}/erasure"), waits).await;
         nodes[0].until("/api/v1/cluster/status", |it| it.to_string().contains("overdue: 1")).await;
-        assert_eq!(nodes[1].get("/api/v1/erasures").await["erasures"][0]["stage"], "purging");
-        assert!(nodes.iter().all(|served| traces(served.dir.path()).is_empty()));
-        assert!(!traces(down.dir.path()).is_empty());
+        assert_eq!(nodes[1].get("/api/v1/erasures").await["erasures"][0]["stage"], "preparing");
+        // The key stays for the read models that the node may have. The others purge the events.
+        let events = |served: &Served| files_with(served.dir.path(), &format!("{MARKER} 7"));
+        until(async || nodes.iter().all(|served| events(served).is_empty())).await;
+        assert!(!events(&down).is_empty());
 
         // The others have purged their Raft entries, so the node catches up from a checkpoint.
         let builder = Node::clustered(config.clone()).register(People);

@@ -20,23 +20,14 @@ struct Said {
     text: String,
 }
 
-/// Stores a text, and replies with it.
-#[derive(Command)]
-#[command(reply = String)]
-struct Say(String);
-
-#[derive(Command)]
-#[command(reply = ())]
-struct Remind {}
-
-/// Delivers a text to the person with this key.
-#[derive(Command)]
-#[command(reply = ())]
-struct Greet(String);
-
-#[derive(Command)]
-#[command(reply = usize)]
-struct Count {}
+commands! {
+    /// Stores a text, and replies with it.
+    struct Say(String) -> String;
+    struct Remind {} -> ();
+    /// Delivers a text to the person with this key.
+    struct Greet(String) -> ();
+    struct Count {} -> usize;
+}
 
 struct People;
 
@@ -59,29 +50,19 @@ impl EventSourced for People {
     }
 }
 
-impl Handle<Say> for People {
-    fn handle(&self, _: &Vec<String>, Say(text): Say, _: &Context) -> Effect<Self, String> {
-        Self::persist(Said { text: text.clone() }).reply_with(text)
-    }
-}
+handler!(People, Say, |_, Say(text), _| {
+    Self::persist(Said { text: text.clone() }).reply_with(text)
+});
 
-impl Handle<Remind> for People {
-    fn handle(&self, _: &Vec<String>, _: Remind, _: &Context) -> Effect<Self, ()> {
-        Effect::nothing().remind_after("later", Duration::from_secs(3600), Remind {}).no_reply()
-    }
-}
+handler!(People, Remind, |_, _, _| {
+    Effect::nothing().remind_after("later", Duration::from_secs(3600), Remind {}).no_reply()
+});
 
-impl Handle<Greet> for People {
-    fn handle(&self, _: &Vec<String>, Greet(to): Greet, _: &Context) -> Effect<Self, ()> {
-        Effect::nothing().deliver::<People, _>(&to, Say("hello".into())).no_reply()
-    }
-}
+handler!(People, Greet, |_, Greet(to), _| {
+    Effect::nothing().deliver::<People, _>(&to, Say("hello".into())).no_reply()
+});
 
-impl Handle<Count> for People {
-    fn handle(&self, said: &Vec<String>, _: Count, _: &Context) -> Effect<Self, usize> {
-        Effect::reply(said.len())
-    }
-}
+handler!(People, Count, |said, _, _| Effect::reply(said.len()));
 
 /// A read model of the people's keys.
 #[derive(Clone, Default)]
