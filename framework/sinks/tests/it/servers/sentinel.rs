@@ -92,10 +92,10 @@ async fn cache_follows_a_failover_that_loses_writes() {
     rig.verify().await;
 
     // An erased entity's key must not be forgotten while a failover could bring its entry back.
-    replica.signal("-STOP");
+    replica.process().freeze().unwrap();
     rig.node.erase(&id("b1")).await.unwrap();
     rig.error_with("no replica has confirmed").await;
-    replica.signal("-CONT");
+    replica.process().thaw().unwrap();
     let has = |key| replica.command::<bool>(&["EXISTS", &format!("failover:v1::{key}")]);
     eventually("the replica has the erasure", async || !has("b1")).await;
     rig.expected.insert(id("b1"), None);
@@ -197,13 +197,13 @@ async fn erasure_is_not_confirmed_by_a_sentinel_without_a_majority() {
     rig.add_to_all(1).await;
     rig.verify().await;
 
-    peer.signal("-STOP");
+    peer.process().freeze().unwrap();
     let is_alone = async || flags(&sentinel, "SENTINELS").concat().contains("s_down");
     eventually("the sentinel is alone", is_alone).await;
     rig.node.erase(&id("b1")).await.unwrap();
     rig.error_with("cannot reach a majority").await;
     assert!(!is_confirmed(&rig).await);
-    peer.signal("-CONT");
+    peer.process().thaw().unwrap();
     eventually("the erasure is confirmed", async || is_confirmed(&rig).await).await;
     rig.node.shutdown().await;
 }

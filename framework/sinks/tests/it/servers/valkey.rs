@@ -1,9 +1,9 @@
 //! The Valkey sink.
 
 use std::{
-    cell::RefCell,
+    cell::{Ref, RefCell},
     net::{SocketAddr, TcpStream},
-    process::{Child, Command, Stdio},
+    process::Stdio,
     time::Duration,
 };
 
@@ -12,8 +12,10 @@ use duractor::{
     tenant::Tenant,
 };
 use duractor_sinks::valkey::{CacheError, StateCache, Valkey};
+use duractor_testkit::__private::process::Process;
 use redis::FromRedisValue;
 use tempfile::TempDir;
+use tokio::process::Command;
 
 use crate::contract::{
     self, Backend, Poison, Rig, TIMEOUT, eventually,
@@ -24,11 +26,11 @@ pub(super) const PASSWORD: &str = "test-password";
 
 /// A server that saves nothing by itself. It is killed when dropped.
 pub(super) struct ValkeyServer {
+    process: RefCell<Option<Process>>,
     pub(super) dir: TempDir,
     pub(super) address: SocketAddr,
     pub(super) config_file: Option<&'static str>,
     pub(super) options: Vec<String>,
-    process: RefCell<Option<Child>>,
     pub(super) valkey: Valkey,
 }
 
@@ -56,15 +58,8 @@ impl ValkeyServer {
         }
     }
 
-    pub(super) fn signal(&self, signal: &str) {
-        let id = self.process.borrow().as_ref().unwrap().id().to_string();
-        assert!(Command::new("kill").args([signal, &id]).status().unwrap().success());
-    }
-}
-
-impl Drop for ValkeyServer {
-    fn drop(&mut self) {
-        self.kill();
+    pub(super) fn process(&self) -> Ref<'_, Process> {
+        Ref::map(self.process.borrow(), |process| process.as_ref().unwrap())
     }
 }
 
@@ -82,21 +77,18 @@ impl Backend for ValkeyServer {
     }
 
     fn kill(&self) {
-        if let Some(mut process) = self.process.take() {
-            let _ = (process.kill(), process.wait());
-        }
+        self.process.replace(None);
     }
 
     async fn revive(&self) {
-        let process = Command::new("valkey-server")
+        let mut command = Command::new("valkey-server");
+        command
             .args(self.config_file)
             .args(["--bind", &self.address.ip().to_string(), "--requirepass", PASSWORD])
             .args(["--save", ""])
-            .args(&self.options)
-            .current_dir(self.dir.path())
-            .stdout(Stdio::null())
-            .spawn();
-        self.process.replace(Some(process.expect("valkey-server must be on PATH")));
+            .args(&self.options);
+        let process = Process::spawn(command.current_dir(self.dir.path()).stdout(Stdio::null()));
+        self.process.replace(Some(process.unwrap()));
         eventually("Valkey listens", async || TcpStream::connect(self.address).is_ok()).await;
     }
 }
@@ -150,11 +142,11 @@ async fn lost_keys_never_give_a_partial_state() {
     }
     rig.verify().await;
 
-    server.signal("-STOP");
+    server.process().freeze().unwrap();
     rig.add_to_all(4).await;
     assert!(!rig.error_with("no reply within").await.contains(PASSWORD));
     assert!(matches!(rig.sink.get("a1").await, Err(CacheError::Unavailable(_))));
-    server.signal("-CONT");
+    server.process().thaw().unwrap();
     rig.verify().await;
 
     server.command::<()>(&["CONFIG", "SET", "maxmemory", "1"]);
