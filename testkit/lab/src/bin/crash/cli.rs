@@ -71,10 +71,6 @@ pub(crate) struct Args {
     /// Number of trials per data directory before it is emptied.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
     pub rounds: u64,
-    /// Log segment size for a cluster, in KiB. Defaults to a random choice of 64, 256, 1024
-    /// or 4096.
-    #[arg(long, value_parser = clap::value_parser!(u64).range(16..=1 << 20))]
-    pub segment_kib: Option<u64>,
     /// Working directory. A temporary directory is created in it and removed at the end.
     #[arg(long, default_value = "target")]
     pub dir: PathBuf,

@@ -1,6 +1,6 @@
 //! The entity target: the worker writes, and the parent retries and reads.
 
-use duractor::{Command, Context, Effect, Event, EventSourced, Handle, Node, Persist};
+use duractor::prelude::*;
 use futures_util::future::join_all;
 
 use crate::{cli::Worker, commands::Commands, prelude::*};
@@ -16,19 +16,6 @@ struct Added {
     value: u64,
 }
 
-/// Adds a value as `events` events. Replies with the resulting event count.
-#[derive(Debug, Clone, Command)]
-#[command(reply = u64)]
-struct Add {
-    value: u64,
-    events: u64,
-}
-
-/// Replies with all values, in order.
-#[derive(Command)]
-#[command(reply = Vec<u64>)]
-struct Values;
-
 struct Register {
     settings: EntitySettings,
 }
@@ -38,12 +25,8 @@ struct State {
     values: Vec<u64>,
 }
 
-impl EventSourced for Register {
-    const KIND: &'static str = "crash";
-    type State = State;
-    type Event = Added;
-    type Commands = (Add, Values);
-
+#[entity(kind = "crash")]
+impl Register {
     fn apply(state: &mut State, event: &Added) {
         state.values.push(event.value);
     }
@@ -51,18 +34,18 @@ impl EventSourced for Register {
     fn settings(&self) -> EntitySettings {
         self.settings.clone()
     }
-}
 
-impl Handle<Add> for Register {
-    fn handle(&self, _: &State, add: Add, _: &Context) -> Effect<Self, u64> {
-        let events = (0..add.events).map(|_| Added { value: add.value }).collect();
+    /// Adds a value as `events` events. Replies with the resulting event count.
+    #[command]
+    fn add(value: u64, events: u64) -> Effect<Self, u64> {
+        let events = (0..events).map(|_| Added { value }).collect();
         Self::persist_all(events).reply(|state| state.values.len() as u64)
     }
-}
 
-impl Handle<Values> for Register {
-    fn handle(&self, state: &State, _: Values, _: &Context) -> Effect<Self, Vec<u64>> {
-        Effect::reply(state.values.clone())
+    /// Replies with all values, in order.
+    #[command]
+    fn values(state: &State) -> Vec<u64> {
+        state.values.clone()
     }
 }
 

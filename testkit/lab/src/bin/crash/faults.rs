@@ -138,14 +138,8 @@ async fn drain(cluster: &Cluster, node: u32) -> Result {
 /// Sends a request to a node, retrying because the cluster may be busy with another change.
 async fn at<T: DeserializeOwned>(cluster: &Cluster, node: u32, order: Order) -> Result<T> {
     let order = serde_json::to_value(super::order::Order::Transfers(order))?;
-    let end = Instant::now() + ADOPT_TIMEOUT;
-    loop {
-        match cluster.running(node)?.call(&Request::Own(order.clone()), ADOPT_TIMEOUT).await {
-            Ok(done) => return Ok(done),
-            Err(error) if Instant::now() > end => return Err(error.into()),
-            Err(_) => sleep(Duration::from_millis(100)).await,
-        }
-    }
+    let (child, request) = (cluster.running(node)?, Request::Own(order));
+    Ok(poll(ADOPT_TIMEOUT, async || child.call::<T>(&request, ADOPT_TIMEOUT).await).await?)
 }
 
 async fn start(cluster: &Cluster, nodes: &[u32]) -> Result {

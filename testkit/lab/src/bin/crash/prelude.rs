@@ -16,7 +16,7 @@ pub(crate) use std::{
 pub(crate) use duractor::{EntityRef, EntitySettings, RequestId, coordination::Session};
 pub(crate) use duractor_journal::{Env, EventRecord, Head, Journal, LogJournal, Seq, ShardId};
 pub(crate) use duractor_lab::{
-    process::{self, Client, Cluster, client::Deadline, wire::Request},
+    process::{self, Client, Cluster, client::Deadline, poll, wire::Request},
     scenarios::bank::{Book, Parts},
 };
 pub(crate) use duractor_testkit::Rng;

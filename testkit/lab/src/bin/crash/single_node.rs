@@ -35,7 +35,7 @@ impl Fixture for SingleNode {
         results: &mut Results,
     ) -> Result {
         let findings = &mut results.findings;
-        let printed = Line::read(self.run_and_kill(args, run, rng).await?.as_bytes())?;
+        let printed = Line::read(&self.run_and_kill(args, run, rng).await?)?;
         match args.target {
             Target::Journal => {
                 self.streams.printed(&printed, findings);

@@ -101,8 +101,7 @@ pub(crate) fn cluster_setup(args: &Args, dir: &Path, rng: &mut Rng) -> Result<Se
     setup.nodes = args.nodes;
     setup.shards = 1 + rng.below(6) as u16;
     setup.proxied = true;
-    let random_kib = 64 << (2 * rng.below(4));
-    setup.segment_bytes = Some(args.segment_kib.unwrap_or(random_kib) << 10);
+    setup.segment_bytes = Some(64 << (10 + 2 * rng.below(4)));
     setup.fan_in = Some(2 + rng.index(3));
     setup.plant = args.plant.map(name);
     Ok(setup)
@@ -145,14 +144,12 @@ fn report(args: &Args, seed: u64, trials: u64, results: &Results, took: Duration
         eprintln!("crash: {note}");
     }
     if !findings.is_clean() {
-        let segments =
-            args.segment_kib.map_or(String::new(), |kib| format!(" --segment-kib {kib}"));
         let scenario = name(args.scenario);
         let (nodes, rounds, trials) = (args.nodes, args.rounds, args.trials);
         let plant = args.plant.map_or(String::new(), |plant| format!(" --plant {}", name(plant)));
         eprintln!(
             "crash: run again with: crash --target {target} --scenario {scenario} --nodes \
-             {nodes} --trials {trials} --rounds {rounds} --seed {seed}{segments}{plant}"
+             {nodes} --trials {trials} --rounds {rounds} --seed {seed}{plant}"
         );
     }
 }

@@ -91,16 +91,11 @@ impl JournalCluster {
     /// to find the leader first.
     async fn read(&self, node: u32, whole: bool) -> Result<Image> {
         let request = Request::Own(serde_json::to_value(Order::Read { whole })?);
-        let end = Instant::now() + READ_TIMEOUT;
-        loop {
-            match self.cluster.running(node)?.call(&request, READ_TIMEOUT).await {
-                Ok(image) => return Ok(image),
-                Err(error) if Instant::now() > end => {
-                    return Err(format!("reading node {node}: {error}").into());
-                }
-                Err(_) => sleep(Duration::from_millis(10)).await,
-            }
-        }
+        let child = self.cluster.running(node)?;
+        let read = async || child.call::<Image>(&request, READ_TIMEOUT).await;
+        Ok(poll(READ_TIMEOUT, read)
+            .await
+            .map_err(|error| format!("reading node {node}: {error}"))?)
     }
 }
 
