@@ -390,14 +390,8 @@ fn options_of_a_call_override_the_settings_also_after_a_snapshot() {
 #[test]
 fn drain_interrupts_attempts_and_waits_for_them() {
     let attempts = Attempts::default();
-    let seen = attempts.clone();
-    let app = move |node: NodeBuilder, _: &World| {
-        let (seen, once) = (seen.clone(), ActivitySettings::default().max_attempts(1));
-        node.register(Order::default())
-            .activity(once, move |charge, attempt| seen.clone().charge(charge, attempt))
-            .activity(once, |_: Email, _| async { Ok(()) })
-    };
-    passes(Sim::new(app).nodes(3).shards(1), 1, async |world: World| {
+    let once = ActivitySettings::default().max_attempts(1);
+    passes(cluster(&attempts, once).shards(1), 1, async |world: World| {
         for plan in [Plan::Count(10), Plan::TakeMs(7_000)] {
             world.ask::<Order, _>("1", Pay(plan)).await.unwrap();
         }
@@ -455,13 +449,13 @@ fn node_does_not_start_without_an_activity_that_its_entities_call() {
     assert_mentions(&error, &["\"order\"", "\"Charge\"", "NodeBuilder::activity"]);
 }
 
-fn cluster(attempts: &Attempts) -> Sim {
+fn cluster(attempts: &Attempts, settings: ActivitySettings) -> Sim {
     let seen = attempts.clone();
     let app = move |node: NodeBuilder, _: &World| {
         let seen = seen.clone();
         node.register(Order::default())
-            .activity(ActivitySettings::default(), move |it, at| seen.clone().charge(it, at))
-            .activity(ActivitySettings::default(), |_: Email, _| async { Ok(()) })
+            .activity(settings, move |it, at| seen.clone().charge(it, at))
+            .activity(settings, |_: Email, _| async { Ok(()) })
     };
     Sim::new(app).nodes(3).shards(3)
 }
@@ -473,7 +467,7 @@ mod slow {
     #[ignore = "slow; .ci/full runs it"]
     fn shutdown_of_a_member_repeats_no_attempt() {
         let attempts = Attempts::default();
-        passes(cluster(&attempts), 1, async |world: World| {
+        passes(cluster(&attempts, ActivitySettings::default()), 1, async |world: World| {
             for node in 1..=3 {
                 let keys = Vec::from_iter((0..6).map(|key| format!("{node}-{key}")));
                 for key in &keys {
@@ -513,7 +507,7 @@ mod slow {
     #[ignore = "slow; .ci/full runs it"]
     fn calls_survive_failovers_and_a_split() {
         let attempts = Attempts::default();
-        passes(cluster(&attempts), 1, async |world: World| {
+        passes(cluster(&attempts, ActivitySettings::default()), 1, async |world: World| {
             for key in 0..20 {
                 let plan = [Plan::SucceedAt(4), Plan::TakeMs(3_000)][key % 2];
                 world.ask::<Order, _>(key.to_string(), Pay(plan)).await.unwrap();

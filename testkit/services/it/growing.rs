@@ -39,9 +39,9 @@ pub(crate) fn sim(nodes: u32) -> Sim {
     Sim::new(|node, _: &World| node.register(Counter)).nodes(nodes).shards(5)
 }
 
-/// Increments ten counters, which must all reach `expected`.
-pub(crate) async fn count(world: &World, expected: u64) {
-    for key in 0..10 {
+/// Increments this many counters, which must all reach `expected`.
+pub(crate) async fn count(world: &World, counters: u64, expected: u64) {
+    for key in 0..counters {
         assert_eq!(world.ask::<Counter, _>(key.to_string(), Count).await.unwrap(), expected);
     }
 }
@@ -69,18 +69,18 @@ fn replication_factor_goes_down_and_up_without_losing_data() {
     passes(sim(5), 1, async |world: World| {
         survives(&world, 1).await;
         for round in 1..=6 {
-            count(&world, round).await;
+            count(&world, 10, round).await;
         }
         set_replication(&world, 1).await;
         survives(&world, 0).await;
-        count(&world, 7).await;
+        count(&world, 10, 7).await;
         set_replication(&world, 5).await;
         survives(&world, 2).await;
         world.crash(4);
         survives(&world, 1).await;
         world.crash(5);
         survives(&world, 0).await;
-        count(&world, 8).await;
+        count(&world, 10, 8).await;
 
         let cluster = world.cluster(2).unwrap();
         let rejected = async |factor| match cluster.set_replication(factor, "a test").await {

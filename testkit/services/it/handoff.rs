@@ -5,19 +5,15 @@ use std::cell::Cell;
 
 use duractor::cluster::Cluster;
 
-use crate::common::*;
+use crate::{
+    common::*,
+    growing::{Count, Counted},
+};
 
 thread_local! {
     /// Number of events applied on all nodes. A run uses a single thread.
     static APPLIED: Cell<u64> = const { Cell::new(0) };
 }
-
-#[derive(Event)]
-struct Counted;
-
-#[derive(Command)]
-#[command(reply = u64)]
-struct Count;
 
 struct Counter;
 

@@ -9,47 +9,18 @@ use duractor::{
 use duractor_journal::{AppendBatch, EntityId, NewEvent, Timestamp};
 use duractor_testkit::SimEnv;
 
-use crate::common::*;
+use crate::{common::*, growing::survives};
 
 const SHARDS: u16 = 12;
 const SLOW_SYNC: Duration = millis(1_500);
 
-#[derive(Event)]
-struct Noted {
-    text: String,
-}
-
-commands! {
-    struct Note { bytes: usize } -> u64;
-}
-
-struct Diary;
-
-impl EventSourced for Diary {
-    const KIND: &'static str = "diary";
-    type State = u64;
-    type Event = Noted;
-    type Commands = (Note,);
-
-    fn apply(notes: &mut u64, _: &Noted) {
-        *notes += 1;
-    }
-}
-
-handler!(Diary, Note, |_, note, _| {
-    Self::persist(Noted { text: "x".repeat(note.bytes) }).reply(|notes| *notes)
-});
-
 fn run(shards: u16, script: impl AsyncFn(World) + Sync) {
-    Sim::new(|node, _: &World| node.register(Diary)).shards(shards).run(1, script).passed();
+    Sim::new(diaries).shards(shards).run(1, script).passed();
 }
 
 /// Returns a key in each shard.
-fn keys(world: &World, shards: u16) -> Vec<String> {
-    let node = world.node(1).unwrap();
-    let shard_of = |key: &String| node.entity::<Diary>(key).unwrap().id().shard(shards).0;
-    let key_in = |shard| (0..1_000).map(|n| n.to_string()).find(|key| shard_of(key) == shard);
-    (0..shards).map(|shard| key_in(shard).unwrap()).collect()
+fn keys(shards: u16) -> Vec<String> {
+    (0..shards).map(|shard| diary_in(shard, shards)).collect()
 }
 
 /// Returns how many shards a node leads, as another node sees it.
@@ -69,7 +40,7 @@ async fn balanced(world: &World, shards: u16) -> u32 {
 
 /// Keeps writing to every shard through a node.
 fn write_through(world: &World, node: u32) {
-    for key in keys(world, SHARDS) {
+    for key in keys(SHARDS) {
         let (diary, client) = (world.entity::<Diary>(key).at(node), world.clone());
         world.spawn(async move {
             while !client.is_ending() {
@@ -84,7 +55,7 @@ fn write_through(world: &World, node: u32) {
 /// Fills a node's disk, and writes until its log has used up the space that it had allocated.
 async fn fill(world: &World, node: u32, shards: u16) {
     world.fill_disk(node);
-    for key in keys(world, shards).iter().cycle().take(48) {
+    for key in keys(shards).iter().cycle().take(48) {
         let diary = world.entity::<Diary>(key).at(node % 3 + 1).retry_timeout(secs(1));
         // Writes to the full node's own shards fail until it has given them up.
         let _ = diary.ask(Note { bytes: 8_000 }).await;
@@ -144,7 +115,7 @@ fn node_with_full_disk_gives_up_its_shards_and_still_serves_reads() {
         world.until("the full node leads nothing", secs(8), async || led(&world, full) == 0).await;
         world.advance(secs(2)).await;
         let node = world.node(full).unwrap();
-        for key in keys(&world, 6) {
+        for key in keys(6) {
             let writer = world.entity::<Diary>(&key).at(full % 3 + 1);
             let notes = writer.ask(Note { bytes: 8_000 }).await.unwrap() as usize;
             let (diary, began) = (node.entity::<Diary>(&key).unwrap(), world.elapsed());
@@ -179,11 +150,6 @@ fn claims(world: &World) -> [u32; 3] {
     [1, 2, 3].map(|node| world.cluster(node).unwrap().status().failures_survived)
 }
 
-async fn await_claims(world: &World, failures: u32) {
-    let agree = async || claims(world) == [failures; 3];
-    world.until(&format!("{failures} failures are survived"), secs(60), agree).await;
-}
-
 /// Only voters that can acknowledge writes count toward fault tolerance and the safety of a drain.
 #[test]
 fn full_disk_is_no_working_replica() {
@@ -191,7 +157,7 @@ fn full_disk_is_no_working_replica() {
         let leader = balanced(&world, 3).await;
         let full = leader % 3 + 1;
         let readiness = |node| world.node(node).unwrap().readiness();
-        await_claims(&world, 1).await;
+        survives(&world, 1).await;
         // The log runs out of space before the replica falls behind.
         world.fill_disk(full);
         let journal = world.node(full).unwrap().journal();
@@ -229,7 +195,7 @@ fn full_disk_is_no_working_replica() {
         assert_eq!((1..=3).filter(|node| readiness(*node).is_ok()).count(), 2);
 
         world.heal();
-        await_claims(&world, 1).await;
+        survives(&world, 1).await;
         assert_eq!(readiness(full), Ok(()));
     });
 }
@@ -239,15 +205,15 @@ fn replica_that_is_far_behind_is_reported_and_does_not_count() {
     run(3, async |world: World| {
         let leader = balanced(&world, 3).await;
         let stalled = leader % 3 + 1;
-        await_claims(&world, 1).await;
+        survives(&world, 1).await;
         world.stall_disk(stalled, secs(60));
-        world.entity::<Diary>(&keys(&world, 3)[0]).at(leader).ask(Note { bytes: 1 }).await.unwrap();
+        world.entity::<Diary>(&keys(3)[0]).at(leader).ask(Note { bytes: 1 }).await.unwrap();
         world.advance(secs(7)).await;
         assert_eq!(claims(&world), [0; 3]);
         let problems = world.cluster(leader).unwrap().status().problems.join("; ");
         assert_mentions(&problems, &[&format!("node {stalled}.1: more than 5 s behind")]);
         world.heal();
-        await_claims(&world, 1).await;
+        survives(&world, 1).await;
     });
 }
 
@@ -256,12 +222,12 @@ fn replica_that_is_far_behind_is_reported_and_does_not_count() {
 fn voters_that_do_not_reach_each_other_survive_no_failure() {
     run(3, async |world: World| {
         let leader = balanced(&world, 3).await;
-        await_claims(&world, 1).await;
+        survives(&world, 1).await;
         world.partition(&[leader % 3 + 1], &[(leader + 1) % 3 + 1]);
         world.advance(secs(5)).await;
         assert_eq!(claims(&world), [0; 3]);
         world.heal();
-        await_claims(&world, 1).await;
+        survives(&world, 1).await;
     });
 }
 

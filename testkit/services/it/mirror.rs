@@ -1,13 +1,10 @@
 //! Clusters that have more members than shard 0 has replicas.
 
-use std::path::Path;
-
 use duractor::cluster::DrainMode;
-use duractor_journal::disk::Disk;
 
 use crate::{
     common::*,
-    growing::{Count, Counter, TIMEOUT, sim},
+    growing::{TIMEOUT, count, sim},
     scale::{balanced, ready},
 };
 
@@ -74,9 +71,7 @@ fn member_without_shard_0_follows_the_cluster_and_restarts_alone() {
             async || world.cluster(mirror).is_some_and(|it| it.state().revision >= revision);
         world.until("the mirror is read", TIMEOUT, has_state).await;
         (1..=7).for_each(|node| world.restart(node));
-        for key in 0..20 {
-            assert_eq!(world.ask::<Counter, _>(key.to_string(), Count).await.unwrap(), 1);
-        }
+        count(&world, 20, 1).await;
     });
 }
 
@@ -85,10 +80,8 @@ fn replica_of_shard_0_moves_to_a_mirror_and_back() {
     passes(sim(4).config("cluster.state_replicas", 3), 1, async |world: World| {
         let mirror = bounded(&world, 3).await[0];
         let leaving = *replicas(&world).last().unwrap();
-        for count in 1..=6 {
-            for key in 0..10 {
-                assert_eq!(world.ask::<Counter, _>(key.to_string(), Count).await.unwrap(), count);
-            }
+        for round in 1..=6 {
+            count(&world, 10, round).await;
         }
         let cluster = world.cluster(mirror).unwrap();
         cluster.drain(NodeId(leaving), DrainMode::Decommission, "a test").await.unwrap();
@@ -102,8 +95,6 @@ fn replica_of_shard_0_moves_to_a_mirror_and_back() {
 
         cluster.resume(NodeId(leaving), "a test").await.unwrap();
         assert_eq!(bounded(&world, 3).await, [mirror]);
-        for key in 0..10 {
-            assert_eq!(world.ask::<Counter, _>(key.to_string(), Count).await.unwrap(), 7);
-        }
+        count(&world, 10, 7).await;
     });
 }

@@ -2,17 +2,11 @@
 
 use crate::{
     common::*,
-    growing::{Count, Counter, sim},
+    growing::{Count, Counter, count, sim},
 };
 
 const ZONES: u32 = 3;
 const TIMEOUT: Duration = secs(300);
-
-async fn count(world: &World, expected: u64) {
-    for key in 0..40 {
-        assert_eq!(world.ask::<Counter, _>(key.to_string(), Count).await.unwrap(), expected);
-    }
-}
 
 pub(crate) async fn balanced(world: &World) {
     let is_balanced = async || {
@@ -91,7 +85,7 @@ fn frames_under_load(nodes: u32, shards: u16) -> [u64; 3] {
 
 fn run(nodes: u32, shards: u16) {
     passes(growing(nodes), 1, async |world: World| {
-        count(&world, 1).await;
+        count(&world, 40, 1).await;
         grown(&world, shards).await;
         let cluster = world.cluster(1).unwrap();
         check_idle_traffic(&world, nodes).await;
@@ -100,11 +94,11 @@ fn run(nodes: u32, shards: u16) {
         balanced(&world).await;
         cluster.set_replication(3, "a test").await.unwrap();
         balanced(&world).await;
-        count(&world, 2).await;
+        count(&world, 40, 2).await;
 
         let zone = || (1..=nodes).filter(|node| node % ZONES == 0);
         zone().for_each(|node| world.crash(node));
-        count(&world, 3).await;
+        count(&world, 40, 3).await;
         zone().for_each(|node| world.restart(node));
         for node in zone() {
             ready(&world, node).await;
@@ -115,7 +109,7 @@ fn run(nodes: u32, shards: u16) {
             world.restart(node);
             ready(&world, node).await;
         }
-        count(&world, 4).await;
+        count(&world, 40, 4).await;
     });
 }
 

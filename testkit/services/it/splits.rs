@@ -11,7 +11,7 @@ use futures_util::{StreamExt, future::join};
 
 use crate::{
     common::*,
-    growing::{Count, Counter, TIMEOUT, sim},
+    growing::{Count, Counter, TIMEOUT, count, sim},
 };
 
 const KEYS: u64 = 60;
@@ -116,23 +116,17 @@ fn erasures_do_not_wait_for_requests_that_a_split_interrupted() {
 #[test]
 fn node_that_missed_splits_catches_up_and_serves_them() {
     passes(sim(3).shards(2), 1, async |world: World| {
-        let count = async |expected| {
-            for key in 0..KEYS {
-                let reply = world.ask::<Counter, _>(key.to_string(), Count).await;
-                assert_eq!(reply.unwrap(), expected);
-            }
-        };
-        count(1).await;
+        count(&world, KEYS, 1).await;
         world.crash(3);
         for (round, shard) in (2..).zip([0, 2, 1]) {
             split(&world, 1, shard).await;
-            count(round).await;
+            count(&world, KEYS, round).await;
         }
         world.restart(3);
         let is_ready = async || world.node(3).is_some_and(|it| it.readiness().is_ok());
         world.until("node 3 is ready", TIMEOUT, is_ready).await;
         world.crash(1);
-        count(5).await;
+        count(&world, KEYS, 5).await;
 
         let unknown = world.cluster(3).unwrap().split(ShardId(5), "a test").await;
         assert!(matches!(unknown, Err(ClusterError::Refused(RejectReason::UnknownShard { .. }))));

@@ -51,7 +51,7 @@ fn planned_restarts_need_no_takeover_delay_and_return_while_rebalancing_is_pause
             until_reported(&world, other, "writes to shard 0, shard 1 have only one copy").await;
             // The events are deleted, so the next node to be alone needs the snapshots.
             for round in rounds.by_ref().take(6) {
-                count(&world, round).await;
+                count(&world, 10, round).await;
             }
             let groups = world.cluster(other).unwrap().status().groups;
             assert!(groups.iter().all(|group| group.learners.len() == 1), "{groups:?}");
@@ -70,7 +70,7 @@ fn node_that_is_ready_can_take_over() {
             world.until("both are ready", TIMEOUT, async || is_ready(1) && is_ready(2)).await;
             world.shut_down(stopped).await;
             until_reported(&world, other, "writes to shard 0, shard 1 have only one copy").await;
-            count(&world, rounds.next().unwrap()).await;
+            count(&world, 10, rounds.next().unwrap()).await;
             world.restart(stopped);
         }
     });
@@ -82,7 +82,7 @@ fn replaced_node_that_is_ready_can_take_over() {
         until_protected(&world).await;
         world.kill(2);
         until_reported(&world, 1, "have only one copy").await;
-        count(&world, 1).await;
+        count(&world, 10, 1).await;
         world.replace_disk(2);
         world.restart(2);
         let is_ready = async || {
@@ -123,7 +123,7 @@ fn takeover_is_abandoned_if_the_link_returns() {
         world.until("a node claims", TIMEOUT, has_claim).await;
         world.heal();
         until_protected(&world).await;
-        count(&world, 1).await;
+        count(&world, 10, 1).await;
     });
 }
 
@@ -170,7 +170,7 @@ fn witness_is_used_only_while_the_cluster_has_two_nodes() {
         world.cluster(3).unwrap().leave().await.unwrap();
         world.kill(3);
         until_protected(&world).await;
-        count(&world, 1).await;
+        count(&world, 10, 1).await;
         world.replace_disk(3);
         world.restart(3);
         until_reported(&world, 1, "more than two nodes").await;

@@ -44,6 +44,45 @@ pub(crate) struct Deposited {
 
 commands! {
     pub(crate) struct Deposit { pub(crate) cents: u64 } -> u64;
+    /// Writes an event of this size, and replies with the number of events.
+    pub(crate) struct Note { pub(crate) bytes: usize } -> u64;
+}
+
+#[derive(Event)]
+pub(crate) struct Noted {
+    text: String,
+}
+
+#[derive(Default)]
+pub(crate) struct Diary(pub(crate) EntitySettings);
+
+impl EventSourced for Diary {
+    const KIND: &'static str = "diary";
+    type State = u64;
+    type Event = Noted;
+    type Commands = (Note,);
+
+    fn apply(notes: &mut u64, _: &Noted) {
+        *notes += 1;
+    }
+
+    fn settings(&self) -> EntitySettings {
+        self.0.clone()
+    }
+}
+
+handler!(Diary, Note, |_, note, _| {
+    Self::persist(Noted { text: "x".repeat(note.bytes) }).reply(|notes| *notes)
+});
+
+pub(crate) fn diaries(node: NodeBuilder, _: &World) -> NodeBuilder {
+    node.register(Diary::default())
+}
+
+/// Returns the key of a diary in one of a cluster's shards.
+pub(crate) fn diary_in(shard: u16, shards: u16) -> String {
+    let shard_of = |key: &String| duractor::EntityId::new(Diary::KIND, key).unwrap().shard(shards);
+    (0..1_000).map(|n| n.to_string()).find(|key| shard_of(key).0 == shard).unwrap()
 }
 
 pub(crate) const fn secs(count: u64) -> Duration {

@@ -145,45 +145,13 @@ async fn full_disk_is_healed_at_end_of_run(world: World) {
     world.advance(secs(2)).await;
 }
 
-#[derive(Event)]
-struct Noted {
-    text: String,
-}
-
-commands! {
-    struct Note { text: String } -> ();
-}
-
-struct Diary(EntitySettings);
-
-impl EventSourced for Diary {
-    const KIND: &'static str = "diary";
-    type State = u64;
-    type Event = Noted;
-    type Commands = (Note,);
-
-    fn apply(letters: &mut u64, event: &Noted) {
-        *letters += event.text.len() as u64;
-    }
-
-    fn settings(&self) -> EntitySettings {
-        self.0.clone()
-    }
-}
-
-handler!(Diary, Note, |_, note, _| Self::persist(Noted { text: note.text }).no_reply());
-
-fn diaries(node: NodeBuilder, _: &World) -> NodeBuilder {
-    node.register(Diary(EntitySettings::default()))
-}
-
 #[sim_test(diaries, seeds = 3)]
 async fn full_disk_does_not_block_shards_for_long(world: World) {
     world.fill_disk(2);
     // Write more than the log has preallocated.
     for page in 0..40 {
         let scheduler = world.entity::<Diary>(page.to_string()).retry_timeout(secs(3));
-        let written = async || scheduler.ask(Note { text: "x".repeat(8_000) }).await.is_ok();
+        let written = async || scheduler.ask(Note { bytes: 8_000 }).await.is_ok();
         world.until("a page is written", secs(60), written).await;
     }
 }
@@ -855,7 +823,7 @@ fn command_is_not_resent_without_deduplication() {
         };
         let began = world.elapsed();
         crash();
-        let noted = world.ask::<Diary, _>("red", Note { text: "x".into() }).await;
+        let noted = world.ask::<Diary, _>("red", Note { bytes: 1 }).await;
         assert_eq!(noted.map_err(|error| error.commit_status()), Err(CommitStatus::Unknown));
         assert!(world.elapsed() - began < secs(1));
         world.restart(1);
@@ -863,7 +831,7 @@ fn command_is_not_resent_without_deduplication() {
         let began = world.elapsed();
         crash();
         let noted = world.transaction(|one| {
-            one.ask::<Diary, _>("red", Note { text: "y".into() });
+            one.ask::<Diary, _>("red", Note { bytes: 1 });
         });
         assert!(noted.await.is_err());
         assert!(world.elapsed() - began < secs(1));

@@ -8,37 +8,6 @@ const SLOW_BYTES_PER_S: u64 = 200_000;
 const LARGE: usize = 50_000;
 const PAUSE: Duration = millis(100);
 
-#[derive(Event)]
-struct Noted {
-    text: String,
-}
-
-commands! {
-    struct Note { bytes: usize } -> u64;
-}
-
-struct Diary;
-
-impl EventSourced for Diary {
-    const KIND: &'static str = "diary";
-    type State = u64;
-    type Event = Noted;
-    type Commands = (Note,);
-
-    fn apply(notes: &mut u64, _: &Noted) {
-        *notes += 1;
-    }
-}
-
-handler!(Diary, Note, |_, note, _| {
-    Self::persist(Noted { text: "x".repeat(note.bytes) }).reply(|notes| *notes)
-});
-
-fn key_in(shard: u16) -> String {
-    let shard_of = |key: &String| duractor::EntityId::new(Diary::KIND, key).unwrap().shard(SHARDS);
-    (0..1_000).map(|n| n.to_string()).find(|key| shard_of(key).0 == shard).unwrap()
-}
-
 /// Returns a shard other than shard 0 that a node leads.
 fn shard_of(leaders: &[u32], node: u32) -> u16 {
     (1..SHARDS).find(|shard| leaders[usize::from(*shard)] == node).unwrap()
@@ -83,7 +52,7 @@ fn with_slow_copies() -> Sim {
 }
 
 fn sim() -> Sim {
-    Sim::new(|node, _: &World| node.register(Diary)).shards(SHARDS)
+    Sim::new(diaries).shards(SHARDS)
 }
 
 /// Runs a script with the shards' leaders, once they are balanced.
@@ -99,7 +68,7 @@ fn run(sim: Sim, seed: u64, script: impl AsyncFn(&World, Vec<u32>) + Sync) {
 
 /// Keeps writing large events through a node for some time.
 fn load(world: &World, (node, shard): (u32, u16), time: Duration) {
-    let (diary, client) = (world.entity::<Diary>(key_in(shard)).at(node), world.clone());
+    let (diary, client) = (world.entity::<Diary>(diary_in(shard, SHARDS)).at(node), world.clone());
     let until = world.elapsed() + time;
     world.spawn(async move {
         while client.elapsed() < until && !client.is_ending() {
@@ -139,7 +108,8 @@ async fn slow_node_is_relieved(world: &World, leaders: &[u32], slow: u32, busy: 
     world.advance(secs(2)).await;
     for (shard, node) in (0..SHARDS).flat_map(|shard| others(slow).map(|node| (shard, node))) {
         let began = world.elapsed();
-        world.entity::<Diary>(key_in(shard)).at(node).ask(Note { bytes: 1 }).await.unwrap();
+        let diary = world.entity::<Diary>(diary_in(shard, SHARDS)).at(node);
+        diary.ask(Note { bytes: 1 }).await.unwrap();
         assert!(world.elapsed() - began < millis(200), "shard {shard} through node {node}");
     }
     world.heal();
@@ -258,7 +228,7 @@ mod slow {
 
     impl Application for Diaries {
         fn register(&self, builder: NodeBuilder) -> NodeBuilder {
-            builder.register(Diary)
+            builder.register(Diary::default())
         }
 
         fn handle(
@@ -270,7 +240,8 @@ mod slow {
                 let Ok((shard, bytes)) = serde_json::from_value(request) else {
                     return Ok(json!(observe(&whole.cluster)));
                 };
-                Ok(json!(whole.node.entity::<Diary>(&key_in(shard))?.ask(Note { bytes }).await?))
+                let diary = whole.node.entity::<Diary>(&diary_in(shard, SHARDS))?;
+                Ok(json!(diary.ask(Note { bytes }).await?))
             })
         }
     }
