@@ -43,19 +43,21 @@ pub struct RestoreRange {
 
 impl Catalog {
     pub(crate) fn of(manifest: &Manifest) -> Self {
-        let fulls = manifest.fulls.iter().map(|full| FullBackup {
-            name: full.name.clone(),
-            time: full.first.time,
-            bytes: full.bytes,
-            events: full.events,
-        });
         // If the clock has since stepped over a superseded range, its times were the right ones.
         let is_in_gap = |range: &&Range| {
             let next = manifest.ranges.iter().find(|it| it.last.time >= range.first.time);
             next.is_some_and(|next| next.first.time > range.last.time)
         };
-        let superseded = manifest.superseded.iter().flat_map(|it| &it.ranges).filter(is_in_gap);
-        let mut ranges: Vec<_> = superseded.chain(&manifest.ranges).collect();
+        let superseded = manifest.superseded.iter().flat_map(|it| &it.ranges);
+        let (mut ranges, hidden): (Vec<&Range>, Vec<&Range>) = superseded.partition(is_in_gap);
+        let fulls = manifest.all_fulls().filter(|full| !hidden.iter().any(|it| it.has(full)));
+        let fulls = fulls.map(|full| FullBackup {
+            name: full.name.clone(),
+            time: full.first.time,
+            bytes: full.bytes,
+            events: full.events,
+        });
+        ranges.extend(&manifest.ranges);
         ranges.sort_by_key(|range| range.first.time);
         let ranges = ranges.into_iter().map(|range| RestoreRange {
             from: range.first.time,

@@ -19,7 +19,7 @@ pub fn manifest(bytes: &[u8]) -> bool {
     let read = serde_json::from_slice(bytes).ok().filter(Manifest::has_valid_points);
     let Some(mut manifest) = read else { return false };
     let (now, _) = (manifest.time(), manifest.map_of(manifest.positions()));
-    (0..manifest.fulls.len()).for_each(|at| _ = manifest.needed_with(at));
+    manifest.all_fulls().for_each(|full| _ = manifest.needed_with(full));
     manifest.before_step(now).into_iter().for_each(|end| manifest.undo_step(end));
     manifest.retain(1, manifest.horizon(now, Duration::from_secs(60)));
     let again = serde_json::to_vec(&manifest).and_then(|it| serde_json::from_slice(&it));

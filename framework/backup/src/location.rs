@@ -301,18 +301,18 @@ impl Location {
         self.read(&object.name, move |name, body| Data::decode(name, body, &keys)).await
     }
 
-    pub(crate) async fn seal(&self, name: &str, body: Vec<u8>) -> Result<Bytes, BackupError> {
-        let name = name.to_owned();
-        self.offload(move |keys| envelope::seal(&name, &body, keys)).await
+    async fn put_sealed(&self, name: &str, body: Vec<u8>) -> Result<(), BackupError> {
+        let sealed = name.to_owned();
+        self.put(name, self.offload(move |keys| envelope::seal(&sealed, &body, keys)).await?).await
     }
 
-    pub(crate) async fn seal_json(
+    pub(crate) async fn put_json(
         &self,
         name: &str,
         value: &impl Serialize,
-    ) -> Result<Bytes, BackupError> {
+    ) -> Result<(), BackupError> {
         let body = serde_json::to_vec(value).map_err(|error| BackupError::damaged(name, error))?;
-        self.seal(name, body).await
+        self.put_sealed(name, body).await
     }
 
     pub(crate) async fn put(&self, name: &str, object: Bytes) -> Result<(), BackupError> {
@@ -330,7 +330,7 @@ impl Location {
         erasures: &Erasures,
     ) -> Result<(), BackupError> {
         let body = postcard::to_stdvec(erasures).map_err(BackupError::unavailable)?;
-        self.put(name, self.seal(name, body).await?).await
+        self.put_sealed(name, body).await
     }
 
     /// Creates a manifest, or returns `false` if one with its number exists.

@@ -22,7 +22,7 @@ use crate::{
     location::{Location, request},
     mixed::{Continuity, Step},
     restore::{
-        OnProgress, Progress, Target,
+        Destination, OnProgress, Progress, Target,
         apply::batches,
         plan::{CONCURRENCY, Part, Plan},
     },
@@ -99,22 +99,25 @@ impl Verify {
     pub fn run(self) -> BoxFuture<'static, Result<Verified, BackupError>> {
         Box::pin(async move {
             loop {
-                let verified = self.check_objects().await?;
+                let (verified, fulls) = self.check_objects().await?;
                 if verified.problems.is_empty() {
                     return self.check_restore(verified).await;
                 }
                 // Retention or a repair may have removed the objects meanwhile.
-                if self.location.catalog().await?.fulls.starts_with(&verified.catalog.fulls) {
+                let newest = self.location.latest().await?.manifest.unwrap_or_default();
+                if newest.all_fulls().take(fulls.len()).eq(&fulls) {
                     return Ok(verified);
                 }
             }
         })
     }
 
-    async fn check_objects(&self) -> Result<Verified, BackupError> {
+    /// Also returns the full backups that it has checked.
+    async fn check_objects(&self) -> Result<(Verified, Vec<Full>), BackupError> {
         let location = &self.location;
         let (latest, catalog, erasures) = location.latest_with_erasures().await?;
-        if catalog.fulls.is_empty() {
+        let fulls: Vec<_> = catalog.all_fulls().cloned().collect();
+        if fulls.is_empty() {
             return Err(latest.loss.unwrap_or_else(|| location.empty()));
         }
         let problems = latest.loss.into_iter().collect();
@@ -128,14 +131,16 @@ impl Verify {
             origins.extend(objects.iter().map(|_| (chain, manifest)));
             parts.extend(objects.into_iter().map(|object| Part { object, compacted: false }));
         };
-        let mut numbers = BTreeSet::new();
-        for (at, full) in catalog.fulls.iter().enumerate() {
+        let (mut dirs, mut numbers) = (BTreeSet::new(), BTreeSet::new());
+        for full in &fulls {
             let found = location.erasures_of(&catalog, &erasures, full.chain).await;
             let Some(found) = verified.note(found)? else { continue };
             keys.insert(full.chain, found);
-            let index = location.read_json::<Vec<_>>(&Full::index(&full.dir)).await;
-            add(verified.note(index)?.unwrap_or_default(), full.chain, None);
-            numbers.extend(catalog.needed_with(at));
+            if dirs.insert(full.dir.clone()) {
+                let index = location.read_json::<Vec<_>>(&Full::index(&full.dir)).await;
+                add(verified.note(index)?.unwrap_or_default(), full.chain, None);
+            }
+            numbers.extend(catalog.needed_with(full));
         }
         let mut steps = Vec::new();
         let manifests = stream::iter(numbers);
@@ -170,14 +175,15 @@ impl Verify {
             let found = location.retry(|| request(names::LAYOUT, Box::pin(store.redundancy())));
             verified.redundancy = Some(found.await?);
         }
-        Ok(verified)
+        Ok((verified, fulls))
     }
 
     async fn check_restore(&self, mut verified: Verified) -> Result<Verified, BackupError> {
         let Some(dir) = &self.scratch else { return Ok(verified) };
         let on_progress = self.on_progress.clone();
         let restore = self.location.restore(Target::Latest).on_progress(move |it| on_progress(it));
-        let (plan, target, unrecoverable) = restore.write(dir).await?;
+        let (plan, target, unrecoverable) =
+            restore.write_to(&Destination::Directory(dir.clone())).await?;
         let compared = compare(&self.location, &plan, &target).await;
         target.abandon().await;
         verified.compared = verified.note(compared)?;

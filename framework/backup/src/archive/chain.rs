@@ -75,9 +75,7 @@ impl<'a> Chain<'a> {
         };
         if latest.highest == 0 {
             // A location with manifests always has a head, so that its loss can be noticed.
-            location
-                .put(names::HEAD, location.seal_json(names::HEAD, &Head::default()).await?)
-                .await?;
+            location.put_json(names::HEAD, &Head::default()).await?;
         }
         let writer = session.identity.writer;
         let mut last = Manifest { number: latest.highest, writer, ..kept.unwrap_or_default() };
@@ -178,8 +176,8 @@ impl<'a> Chain<'a> {
         } else if next.restorable {
             next.extend_ranges(session.context.max_gap());
         }
-        if let Some((dir, intact)) = &unlist {
-            next.unlist(dir, *intact);
+        if let Some((full, intact)) = &unlist {
+            next.unlist(full, *intact);
         }
         let horizon = next.horizon(session.context.now(), Duration::from_millis(settings.keep_ms));
         next.retain(settings.keep_count, horizon);
@@ -194,7 +192,7 @@ impl<'a> Chain<'a> {
         next.confirm(confirmed);
         let before = std::mem::replace(&mut self.last, next.clone());
         session.change(|work| {
-            work.sweep_expired |= is_first || before.fulls != next.fulls;
+            work.sweep_expired |= is_first || before.all_fulls().ne(next.all_fulls());
             work.sweep_erasures |= before.erasures != next.erasures;
             work.tip = Some(Arc::new((next.clone(), self.erasures.clone())));
             work.last = Some(next);

@@ -123,7 +123,7 @@ impl Context {
             if next.is_some() && self.state().head.is_none_or(|it| it.manifest == head.manifest) {
                 return Ok(());
             }
-            location.put(names::HEAD, location.seal_json(names::HEAD, &head).await?).await
+            location.put_json(names::HEAD, &head).await
         };
         self.note(Activity::Heartbeat, put.await);
     }

@@ -107,7 +107,7 @@ pub(super) async fn has_expired(location: &Location, before: Timestamp) -> Resul
     let Some(newest) = location.latest().await?.manifest else { return Ok(true) };
     let Some(oldest) = newest.fulls.first() else { return Ok(false) };
     // The sweep removes this manifest after the data that precedes it.
-    Ok(newest.fulls.iter().all(|full| full.cut >= Some(before))
+    Ok(newest.was_read_since(before)
         && location.size(&names::manifest(oldest.after)).await?.is_none())
 }
 

@@ -69,10 +69,7 @@ impl Session {
         let prefix = format!("{dir}/data");
         self.upload(&mut upload, (&prefix, &after.erasures), Activity::Full, report).await;
         let index = Full::index(&dir);
-        let put = || async {
-            location.put(&index, location.seal_json(&index, &upload.objects).await?).await
-        };
-        context.retry(Activity::Full, put).await;
+        context.retry(Activity::Full, || location.put_json(&index, &upload.objects)).await;
         let FullProgress { events, bytes, .. } = progress(&upload);
         // The manifest that completes the backup sets these two.
         let name = String::new();

@@ -173,8 +173,9 @@ impl Session {
     async fn pass(&self, last: &Manifest) -> bool {
         let context = &self.context;
         let location = context.location.strict();
+        let fulls: Vec<_> = last.all_fulls().cloned().collect();
         // One object of each backup shows a missing key long before the pass gets there.
-        for full in &last.fulls {
+        for full in &fulls {
             let index = Full::index(&full.dir);
             let read = self.read(|| location.check(&index)).await;
             if read.as_ref().is_err_and(|error| !error.is_loss()) {
@@ -183,17 +184,15 @@ impl Session {
         }
         let mut is_whole = true;
         let mut has_repaired = false;
-        for Full { dir, first, .. } in last.fulls.iter().rev() {
-            let Some((error, _)) = self.find_damage(&location, dir).await else { continue };
+        for full in fulls.iter().rev() {
+            let Some((error, _)) = self.find_damage(&location, full).await else { continue };
             let is_loss = error.is_loss();
             context.note::<()>(Activity::Damage, Err(error));
             is_whole = false;
-            let is_newest = || {
-                let work = self.work();
-                work.last.as_ref().and_then(|it| it.fulls.last()).is_some_and(|it| it.dir == *dir)
-            };
+            let is_newest =
+                || self.work().last.as_ref().and_then(|it| it.fulls.last()) == Some(full);
             if is_newest() {
-                let wanted = Some(Timestamp(first.time.0 + 1));
+                let wanted = Some(Timestamp(full.first.time.0 + 1));
                 context.change(|state| state.full_wanted = state.full_wanted.max(wanted));
                 context.until(|| (!is_newest()).then_some(())).await;
                 has_repaired = true;
@@ -201,11 +200,11 @@ impl Session {
             has_repaired |= is_loss;
             // Unlisting deletes objects, so the loss must be seen twice.
             if is_loss
-                && let Some((error, intact)) = self.find_damage(&location, dir).await
+                && let Some((error, intact)) = self.find_damage(&location, full).await
                 && error.is_loss()
             {
                 tracing::error!(%error, "unlisting the restore points that need a lost object");
-                self.change(|work| work.unlist = Some((dir.clone(), intact)));
+                self.change(|work| work.unlist = Some((full.clone(), intact)));
                 context.change(|state| state.cut_wanted = true);
                 context.until(|| self.work().unlist.is_none().then_some(())).await;
             }
@@ -221,24 +220,21 @@ impl Session {
     async fn find_damage(
         &self,
         location: &Location,
-        dir: &str,
+        full: &Full,
     ) -> Option<(BackupError, Option<Mark>)> {
-        let listed = || {
-            let last = self.work().last.clone()?;
-            last.fulls.iter().position(|full| full.dir == dir).map(|at| (last, at))
-        };
-        let (last, at) = listed()?;
-        let full = &last.fulls[at];
+        let listed =
+            || self.work().last.clone().filter(|last| last.all_fulls().any(|it| it == full));
+        let last = listed()?;
         let mut intact = None;
         let checked: Result<()> = async {
             let erasures = last.erasures_of(full.chain);
             if erasures != last.erasures {
                 self.read(|| location.check(erasures)).await?;
             }
-            let index = Full::index(dir);
+            let index = Full::index(&full.dir);
             let objects: Vec<ObjectRef> = self.read(|| location.read_json(&index)).await?;
             self.check_objects(location, &objects).await?;
-            let manifests = stream::iter(last.needed_with(at));
+            let manifests = stream::iter(last.needed_with(full));
             let mut manifests =
                 manifests.map(|n| self.check_manifest(location, n)).buffered(CONCURRENCY);
             while let Some(manifest) = manifests.try_next().await? {

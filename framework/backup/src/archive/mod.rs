@@ -229,7 +229,7 @@ impl Backup {
     async fn record_origin(&self) {
         let context = &self.0;
         context.until(|| context.state().is_backed_up.then_some(())).await;
-        while !origin::record(context).await {
+        while origin::adopt(context).await.is_err() {
             sleep(HEARTBEAT).await;
         }
         let directory = context.node.journal().directory();

@@ -103,7 +103,7 @@ impl Call<bool> for RecordOrigin {
     type Context = Context;
 
     async fn answer(self, context: Arc<Context>) -> Result<bool> {
-        Ok(record(&context).await)
+        Ok(adopt(&context).await.is_ok())
     }
 }
 
@@ -171,12 +171,7 @@ fn expect_no_copy(origin: &Origin) -> Result<()> {
     Err(BackupError::InUse { reason })
 }
 
-/// Records this node's directory as the one that is backed up. Returns whether that has succeeded.
-pub(super) async fn record(context: &Context) -> bool {
-    adopt(context).await.is_ok()
-}
-
-/// Like [`record`], and returns the cause of a failure.
+/// Records this node's directory as the one that is backed up.
 pub(super) async fn adopt(context: &Context) -> io::Result<()> {
     let write = |disk: &dyn Disk, dir: &Path, now| {
         let bytes = read_file(disk, &dir.join(FILE))?;

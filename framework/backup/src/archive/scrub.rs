@@ -25,9 +25,9 @@ fn is_needed(last: &Manifest, running: Option<&String>, name: &str) -> bool {
     if name.starts_with(names::ERASURES) {
         last.lists_erasures(name)
     } else if name.starts_with(names::FULL) {
-        last.kept_fulls().map(|full| &full.dir).chain(running).any(|dir| name.starts_with(dir))
+        last.all_fulls().map(|full| &full.dir).chain(running).any(|dir| name.starts_with(dir))
     } else {
-        last.kept_fulls().next().is_none_or(|oldest| number > oldest.after)
+        last.all_fulls().next().is_none_or(|oldest| number > oldest.after)
     }
 }
 
@@ -50,7 +50,7 @@ fn unsurveyed(
     if known.erasures != last.erasures {
         dirs.push((names::ERASURES, String::new()));
     }
-    let fulls = last.fulls.iter().filter(|full| !known.fulls.contains(full));
+    let fulls = last.all_fulls().filter(|full| known.all_fulls().all(|it| it != *full));
     let oldest = fulls.map(|full| &full.dir).chain(running).min();
     dirs.extend(oldest.map(|dir| (names::FULL, dir.clone())));
     dirs

@@ -64,7 +64,7 @@ pub(super) struct Work {
     /// The manifest that the next one continues, with its erasures.
     pub(super) tip: Option<Arc<(Manifest, Arc<Erasures>)>>,
     /// The arguments of [`Manifest::unlist`], for the next manifest.
-    pub(super) unlist: Option<(String, Option<Mark>)>,
+    pub(super) unlist: Option<(Full, Option<Mark>)>,
     /// The cuts that are not archived yet, oldest first.
     pub(super) cuts: VecDeque<Cut>,
     owners: Owners,

@@ -39,12 +39,12 @@ pub(super) async fn expired(
     manifest: &Manifest,
     running: Option<&str>,
 ) -> Result<()> {
-    let is_kept = |dir: &str| running == Some(dir) || manifest.kept_fulls().any(|it| it.dir == dir);
+    let is_kept = |dir: &str| running == Some(dir) || manifest.all_fulls().any(|it| it.dir == dir);
     let is_unlisted = |name: &str, number| {
         number < manifest.number && name.rsplit_once('/').is_some_and(|(dir, _)| !is_kept(dir))
     };
     remove(location, names::FULL, is_unlisted).await?;
-    let Some(oldest) = manifest.kept_fulls().next() else { return Ok(()) };
+    let Some(oldest) = manifest.all_fulls().next() else { return Ok(()) };
     let last = if planted!(EagerRetention) { oldest.first.manifest - 1 } else { oldest.after };
     remove(location, names::DATA, |_, number| number <= last).await?;
     remove(location, names::MANIFESTS, |_, number| number <= last).await

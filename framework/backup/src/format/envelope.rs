@@ -8,9 +8,9 @@
 
 use bytes::Bytes;
 use duractor_journal::encryption::{KeyId, Keyring};
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+use xxhash_rust::xxh3::xxh3_64;
 
-use super::fragment::Fragment;
+use super::{checksum, fragment::Fragment};
 use crate::error::{BackupError, Result};
 
 pub(crate) const MAGIC: &[u8; 8] = b"DURABAK\n";
@@ -21,10 +21,6 @@ pub(crate) const VERSION: u8 = 2;
 pub(super) const MAX_BODY_BYTES: usize = 1 << 30;
 /// No LZ4 block expands by more than this factor.
 pub(super) const MAX_EXPANSION: usize = 256;
-
-fn checksum(name: &str, bytes: &[u8]) -> [u8; 8] {
-    xxh3_64_with_seed(bytes, xxh3_64(name.as_bytes())).to_le_bytes()
-}
 
 pub(crate) fn seal(name: &str, body: &[u8], keys: Option<&Keyring>) -> Result<Bytes> {
     seal_as(1, name, body, keys)

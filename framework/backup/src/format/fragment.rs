@@ -9,9 +9,8 @@
 use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut, Bytes};
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::names::LAYOUT;
+use super::{checksum, names::LAYOUT};
 
 const MAGIC: &[u8; 8] = b"DURAFRG\n";
 /// The shard number of a whole copy.
@@ -86,10 +85,6 @@ pub(crate) enum Flaw {
 /// earlier release refuses that mirror instead of marking it again.
 fn format_of(name: &str, body_bytes: usize) -> u8 {
     if name == LAYOUT && body_bytes > 1 { 2 } else { 1 }
-}
-
-fn checksum(name: &str, bytes: &[u8]) -> [u8; 8] {
-    xxh3_64_with_seed(bytes, xxh3_64(name.as_bytes())).to_le_bytes()
 }
 
 impl Fragment {

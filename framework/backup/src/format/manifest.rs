@@ -89,6 +89,13 @@ pub(crate) struct Range {
     pub(crate) last: Mark,
 }
 
+impl Range {
+    /// Returns whether the first point of a full backup is in this range.
+    pub(crate) fn has(&self, full: &Full) -> bool {
+        (self.first.manifest..=self.last.manifest).contains(&full.first.manifest)
+    }
+}
+
 /// The erasures of earlier chains, which a later lineage's erasures do not change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Retired {
@@ -130,7 +137,8 @@ pub(crate) struct Manifest {
     /// that erasure, but a standby must wait for a later manifest.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) hides_events: bool,
-    /// The retained full backups and ranges, oldest first.
+    /// The full backups and ranges of the current catalog, oldest first. Their times increase. To
+    /// find what can be restored, use [`Self::all_fulls`] and [`Self::all_ranges`].
     pub(crate) fulls: Vec<Full>,
     pub(crate) ranges: Vec<Range>,
     /// The name of the current object with erasures and entity keys.
@@ -210,9 +218,31 @@ impl Manifest {
         self.fulls.last().is_some_and(|full| full.chain == self.chain)
     }
 
-    /// Returns the full backups whose objects are needed, beginning with the oldest.
-    pub(crate) fn kept_fulls(&self) -> impl Iterator<Item = &Full> {
+    /// Returns the full backups of all catalogs, in the order of their manifests. One that was
+    /// listed again after a clock's step occurs twice, with the same directory.
+    pub(crate) fn all_fulls(&self) -> impl DoubleEndedIterator<Item = &Full> {
         self.superseded.iter().flat_map(|catalog| &catalog.fulls).chain(&self.fulls)
+    }
+
+    /// Returns the ranges of all catalogs, in the order of their manifests. Times can repeat.
+    pub(crate) fn all_ranges(&self) -> impl DoubleEndedIterator<Item = &Range> {
+        self.superseded.iter().flat_map(|catalog| &catalog.ranges).chain(&self.ranges)
+    }
+
+    /// Returns the newest full backup that is complete by a manifest of its chain.
+    pub(crate) fn full_for(&self, chain: u64, manifest: u64) -> Option<&Full> {
+        self.all_fulls().rfind(|full| full.chain == chain && full.first.manifest <= manifest)
+    }
+
+    /// Returns the first point of the next full backup.
+    fn end_of(&self, full: &Full) -> Option<Mark> {
+        self.all_fulls().map(|it| it.first).find(|it| it.manifest > full.first.manifest)
+    }
+
+    /// Returns whether every full backup is known to have been read at `time` or later. The times
+    /// of a superseded catalog prove nothing.
+    pub(crate) fn was_read_since(&self, time: Timestamp) -> bool {
+        self.superseded.is_empty() && self.fulls.iter().all(|full| full.cut >= Some(time))
     }
 
     /// Returns whether an object has the erasures of this lineage or of a retired one.
@@ -220,12 +250,10 @@ impl Manifest {
         name == self.erasures || self.retired.iter().any(|it| it.erasures == name)
     }
 
-    /// Returns the manifests that are needed with the full backup at this index, for the listed
-    /// points up to the next full backup.
-    pub(crate) fn needed_with(&self, at: usize) -> RangeInclusive<u64> {
-        let full = &self.fulls[at];
-        let end = self.fulls.get(at + 1).map_or(u64::MAX, |next| next.first.manifest);
-        let last = match self.ranges.iter().rfind(|range| range.first.manifest < end) {
+    /// Returns the manifests that are needed with a full backup, for the points up to the next one.
+    pub(crate) fn needed_with(&self, full: &Full) -> RangeInclusive<u64> {
+        let end = self.end_of(full).map_or(u64::MAX, |next| next.manifest);
+        let last = match self.all_ranges().rfind(|range| range.first.manifest < end) {
             _ if end == u64::MAX && full.chain == self.chain => self.number,
             Some(range) => range.last.manifest.min(end.saturating_sub(1)),
             None => full.after,
@@ -235,28 +263,29 @@ impl Manifest {
 
     /// Removes the points that a full backup cannot restore after a loss: those after `intact`, or
     /// else the backup itself. The newest full backup is never changed.
-    pub(crate) fn unlist(&mut self, dir: &str, intact: Option<Mark>) {
-        let Some(at) = self.fulls.iter().position(|full| full.dir == dir) else { return };
-        let Some(next) = self.fulls.get(at + 1).map(|full| full.first) else { return };
-        let Full { chain, first, .. } = self.fulls[at];
-        if intact.is_none() {
-            self.fulls.remove(at);
-            if self.fulls[..at].last().is_some_and(|previous| previous.chain == chain) {
-                // The previous backup restores these points too.
-                return;
-            }
-        }
-        for range in std::mem::take(&mut self.ranges) {
-            if range.last.manifest < first.manifest || range.first.manifest >= next.manifest {
-                self.ranges.push(range);
-                continue;
-            }
-            if let Some(intact) = intact.filter(|it| range.first.manifest <= it.manifest) {
-                let last = if range.last.manifest <= intact.manifest { range.last } else { intact };
-                self.ranges.push(Range { last, ..range });
-            }
-            if range.last.manifest >= next.manifest {
-                self.ranges.push(Range { first: next, ..range });
+    pub(crate) fn unlist(&mut self, full: &Full, intact: Option<Mark>) {
+        let is_listed = self.all_fulls().any(|it| it == full);
+        let Some(next) = self.end_of(full).filter(|_| is_listed) else { return };
+        let Full { chain, first, .. } = *full;
+        // The previous backup of the chain restores these points too.
+        let is_covered =
+            intact.is_none() && self.full_for(chain, first.manifest.saturating_sub(1)).is_some();
+        let superseded = self.superseded.iter_mut().map(|it| (&mut it.fulls, &mut it.ranges));
+        for (fulls, ranges) in superseded.chain([(&mut self.fulls, &mut self.ranges)]) {
+            fulls.retain(|it| intact.is_some() || it != full);
+            for range in std::mem::take(ranges) {
+                let (from, to) = (range.first.manifest, range.last.manifest);
+                if is_covered || to < first.manifest || from >= next.manifest {
+                    ranges.push(range);
+                    continue;
+                }
+                if let Some(intact) = intact.filter(|it| from <= it.manifest) {
+                    let last = if to <= intact.manifest { range.last } else { intact };
+                    ranges.push(Range { last, ..range });
+                }
+                if to >= next.manifest {
+                    ranges.push(Range { first: next, ..range });
+                }
             }
         }
     }
@@ -337,12 +366,8 @@ impl Manifest {
             _ => self.ranges.push(Range { chain, lineage, first, last }),
         }
         if self.ranges.len() > MAX_RANGES {
-            let has_full = |range: &Range| {
-                let manifests = range.first.manifest..=range.last.manifest;
-                self.fulls.iter().any(|full| manifests.contains(&full.first.manifest))
-            };
             let older = self.ranges[..MAX_RANGES].iter().enumerate();
-            let older = older.filter(|(_, range)| !has_full(range));
+            let older = older.filter(|(_, range)| !self.fulls.iter().any(|it| range.has(it)));
             if let Some((at, _)) = older.min_by_key(|(_, it)| it.last.time.since(it.first.time)) {
                 self.ranges.remove(at);
             }
@@ -369,18 +394,25 @@ impl Manifest {
 
     /// Drops the full backups that are neither among the newest `count` nor needed to restore to
     /// `horizon` or later, together with the points that only they could restore.
+    ///
+    /// Superseded catalogs have no usable times. They are older than any of the other backups, so
+    /// they expire with the first of those.
     pub(crate) fn retain(&mut self, count: usize, horizon: Timestamp) {
         let by_count = self.fulls.len().saturating_sub(count.max(1));
         let by_age = self.fulls.iter().rposition(|full| full.first.time <= horizon).unwrap_or(0);
-        self.fulls.drain(..by_count.min(by_age));
-        let oldest = self.fulls.first().map(|full| full.first);
-        self.superseded.retain(|it| oldest.is_some_and(|oldest| oldest.manifest <= it.by));
+        let expired = by_count.min(by_age);
+        if expired > 0 {
+            self.fulls.drain(..expired);
+            self.superseded.clear();
+        }
         let used: Vec<_> =
-            self.kept_fulls().map(|it| self.erasures_of(it.chain).to_owned()).collect();
+            self.all_fulls().map(|it| self.erasures_of(it.chain).to_owned()).collect();
         self.retired.retain(|retired| used.contains(&retired.erasures));
-        let Some(oldest) = oldest else { return };
+        let Some(oldest) = self.all_fulls().next().map(|full| full.first) else { return };
         self.ranges.retain(|range| range.last.manifest >= oldest.manifest);
-        if let Some(range) = self.ranges.first_mut() {
+        if let Some(range) =
+            self.ranges.first_mut().filter(|it| it.first.manifest < oldest.manifest)
+        {
             range.first = oldest;
         }
     }
@@ -419,17 +451,18 @@ mod tests {
 
     #[test]
     fn only_the_points_that_need_a_lost_object_are_unlisted() {
-        for (dir, intact, ranges, needed) in [
-            ("10", None, vec![(20, 25), (28, 50)], 19..=29),
-            ("10", Some(12), vec![(10, 12), (20, 25), (28, 50)], 9..=12),
-            ("20", None, vec![(10, 25), (28, 50)], 9..=29),
-            ("20", Some(22), vec![(10, 22), (30, 50)], 9..=19),
-            ("40", None, vec![(10, 25), (28, 50)], 9..=19),
+        for (at, intact, ranges, needed) in [
+            (0, None, vec![(20, 25), (28, 50)], 19..=29),
+            (0, Some(12), vec![(10, 12), (20, 25), (28, 50)], 9..=12),
+            (1, None, vec![(10, 25), (28, 50)], 9..=29),
+            (1, Some(22), vec![(10, 22), (30, 50)], 9..=19),
+            (3, None, vec![(10, 25), (28, 50)], 9..=19),
         ] {
             let mut left = catalog();
-            left.unlist(dir, intact.map(mark));
+            left.unlist(&catalog().fulls[at], intact.map(mark));
             let listed = left.ranges.iter().map(|it| (it.first.manifest, it.last.manifest));
-            assert_eq!((listed.collect::<Vec<_>>(), left.needed_with(0)), (ranges, needed));
+            assert_eq!(listed.collect::<Vec<_>>(), ranges);
+            assert_eq!(left.needed_with(&left.fulls[0]), needed);
         }
     }
 
@@ -443,21 +476,47 @@ mod tests {
         }
     }
 
-    #[test]
-    fn superseded_catalog_is_kept_as_long_as_the_first_backup_after_it() {
+    /// Returns the catalog after a clock has gone back to before all points at manifests 60 and 70.
+    fn superseded() -> Manifest {
         let mut all = catalog();
-        all.ranges[0].first.time = Timestamp(100_000);
-        all.ranges[0].last.time = Timestamp(100_001);
+        all.ranges[0].first.time = Timestamp(200_000);
+        all.ranges[0].last.time = Timestamp(200_001);
         all.ranges.truncate(1);
-        let end = all.before_step(Timestamp(5)).expect("a step");
-        all.number = 50;
-        all.points = vec![Point { time: Timestamp(5), positions: Vec::new() }];
-        all.undo_step(end);
-        all.retain(1, Timestamp(5));
+        for (number, time) in [(60, Timestamp(100_000)), (70, Timestamp(5))] {
+            let end = all.before_step(time).expect("a step");
+            (all.chain, all.number) = (1, number);
+            all.points = vec![Point { time, positions: Vec::new() }];
+            all.undo_step(end);
+            all.retain(1, time);
+        }
+        all
+    }
+
+    #[test]
+    fn superseded_catalogs_are_kept_until_a_later_backup_expires() {
+        let mut all = superseded();
         assert_eq!((all.fulls.len(), all.superseded[0].fulls.clone()), (1, catalog().fulls));
-        all.fulls.push(Full { first: mark(60), ..all.fulls[0].clone() });
-        all.retain(1, Timestamp(60));
-        assert_eq!(all.superseded, []);
+        let relisted = all.fulls[0].clone();
+        let full = |n| Full { first: mark(n), cut: Some(Timestamp(n)), ..relisted.clone() };
+        all.fulls.push(full(80));
+        all.unlist(&relisted, None);
+        all.retain(1, Timestamp(80));
+        assert_eq!((all.superseded.len(), all.was_read_since(Timestamp(80))), (2, false));
+        all.fulls.push(full(90));
+        all.retain(1, Timestamp(90));
+        assert_eq!((all.superseded.len(), all.was_read_since(Timestamp(80))), (0, true));
+    }
+
+    #[test]
+    fn a_loss_unlists_the_points_of_every_catalog_that_needs_the_object() {
+        let mut all = superseded();
+        let relisted = all.superseded[1].fulls[0].clone();
+        all.unlist(&relisted, None);
+        let ends = |all: &Manifest| Vec::from_iter(all.all_ranges().map(|it| it.last.manifest));
+        let previous = &catalog().fulls[3];
+        assert_eq!((ends(&all), all.needed_with(previous)), (vec![25, 60, 70], 39..=60));
+        all.unlist(previous, Some(mark(45)));
+        assert_eq!(ends(&all), [25, 70]);
     }
 
     #[test]

@@ -4,11 +4,7 @@ pub(crate) mod apply;
 pub(crate) mod check;
 pub(crate) mod plan;
 
-use std::{
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use duractor::{
     BoxError,
@@ -48,7 +44,7 @@ pub struct Progress {
 pub(crate) type OnProgress = Arc<dyn Fn(Progress) + Send + Sync>;
 
 /// Where a restore writes.
-enum Destination {
+pub(crate) enum Destination {
     Directory(PathBuf),
     Database(Box<Config>),
 }
@@ -185,15 +181,8 @@ impl Restore {
         })
     }
 
-    /// Writes everything, and leaves the directory open.
-    pub(crate) async fn write(
-        &self,
-        dir: &Path,
-    ) -> Result<(Plan, RestoreTarget, Vec<EntityId>), BackupError> {
-        self.write_to(&Destination::Directory(dir.to_owned())).await
-    }
-
-    async fn write_to(
+    /// Writes everything, and leaves the destination open.
+    pub(crate) async fn write_to(
         &self,
         to: &Destination,
     ) -> Result<(Plan, RestoreTarget, Vec<EntityId>), BackupError> {
@@ -208,8 +197,8 @@ impl Restore {
         let plan = Plan::new(&self.location, &self.target, begun).await?;
         let mut wanted = RestorePlan::new(plan.source(), plan.map.initial(), plan.point.time);
         wanted.splits = plan.map.splits().to_vec();
-        let lineages = plan.catalog.ranges.iter().map(|range| range.lineage);
-        wanted.after_lineage = lineages.fold(plan.catalog.writer.lineage, u64::max);
+        let listed = plan.catalog.all_ranges().map(|range| range.lineage).max().unwrap_or(0);
+        wanted.after_lineage = listed.max(plan.catalog.writer.lineage);
         let is_copy = plan.catalog.location.is_some_and(|it| it != self.location.id());
         let continues = self.is_at_startup && !is_copy && !plan.catalog.work_paused;
         (wanted.latest, wanted.paused) = (plan.last_written, self.paused.unwrap_or(!continues));

@@ -10,7 +10,7 @@ use crate::{
     error::{BackupError, Result, show},
     format::{
         erasures::Erasures,
-        manifest::{Full, Manifest, ObjectRef, Point, Range},
+        manifest::{Full, Manifest, Mark, ObjectRef, Point, Range},
         names,
     },
     location::Location,
@@ -66,23 +66,29 @@ impl Plan {
         begun: Option<Timestamp>,
     ) -> Result<Self> {
         let (latest, catalog, erasures) = location.latest_with_erasures().await?;
-        let time = match (target, latest.loss) {
+        // Only the manifest tells a full backup's point from a later one with the same time.
+        let (time, begins_by) = match (target, latest.loss) {
             // An older point must not pass for the newest one.
             (Target::Latest, Some(loss)) => return Err(loss),
-            (Target::Latest, None) => begun,
-            (Target::Time(time), _) => Some(*time),
-            (Target::Backup(name), _) => Some(time_of(location, &catalog, name)?),
+            (Target::Latest, None) => (begun, u64::MAX),
+            (Target::Time(time), _) => (Some(*time), u64::MAX),
+            (Target::Backup(name), _) => {
+                let first = first_point(location, &catalog, name)?;
+                (Some(first.time), first.manifest)
+            }
         };
         let newest = catalog.ranges.last().ok_or_else(|| location.empty())?;
         let time = time.unwrap_or(newest.last.time);
-        let is_open = newest.last.manifest == catalog.number && time > newest.last.time;
-        let slack = if is_open { latest.head.interval() + SLACK } else { Duration::ZERO };
-        let listed = range_of(&catalog.ranges, time, slack).ok_or_else(|| location.empty())?;
-        let (range, fulls) = listed.map(|range| (range, &catalog.fulls)).or_else(|error| {
-            let found = catalog.superseded.iter().rev().find_map(|earlier| {
-                Some((range_of(&earlier.ranges, time, Duration::ZERO)?.ok()?, &earlier.fulls))
-            });
-            found.ok_or(error)
+        let slack = latest.head.interval() + SLACK;
+        let range = catalog.all_ranges().rfind(|Range { first, last, .. }| {
+            let is_open = last.manifest == catalog.number;
+            let end = if is_open { last.time.plus(slack) } else { last.time };
+            first.manifest <= begins_by && (first.time..=end).contains(&time)
+        });
+        let range = range.ok_or_else(|| {
+            let before = catalog.ranges.iter().rfind(|range| range.first.time <= time);
+            let Range { first, last, .. } = before.unwrap_or(&catalog.ranges[0]);
+            BackupError::NotRestorable { time, from: first.time, to: last.time }
         })?;
         let last = find_manifest(location, range, time).await?;
         let point = last.points.iter().rfind(|point| point.time <= time);
@@ -91,8 +97,7 @@ impl Plan {
             BackupError::damaged(&names::manifest(last.number), reason)
         };
         let point = point.cloned().ok_or_else(unlisted)?;
-        let usable = |full: &&Full| full.chain == last.chain && full.first.manifest <= last.number;
-        let full = fulls.iter().rfind(usable).cloned().ok_or_else(unlisted)?;
+        let full = catalog.full_for(last.chain, last.number).cloned().ok_or_else(unlisted)?;
         let erasures = location.erasures_of(&catalog, &erasures, full.chain).await?;
 
         let objects: Vec<ObjectRef> = location.read_json(&Full::index(&full.dir)).await?;
@@ -125,23 +130,15 @@ impl Plan {
     }
 }
 
-fn time_of(location: &Location, catalog: &Manifest, name: &str) -> Result<Timestamp> {
-    if let Some(full) = catalog.fulls.iter().find(|full| full.name == name) {
-        return Ok(full.first.time);
+fn first_point(location: &Location, catalog: &Manifest, name: &str) -> Result<Mark> {
+    if let Some(full) = catalog.all_fulls().rfind(|full| full.name == name) {
+        return Ok(full.first);
     }
-    let known: Vec<_> = catalog.fulls.iter().map(|full| full.name.clone()).collect();
+    let known: Vec<_> = catalog.all_fulls().map(|full| full.name.clone()).collect();
     Err(match known.is_empty() {
         true => location.empty(),
         false => BackupError::NoSuchBackup { name: name.to_owned(), known },
     })
-}
-
-/// Returns the range of a time, or `None` if there are no ranges.
-fn range_of(ranges: &[Range], time: Timestamp, slack: Duration) -> Option<Result<&Range>> {
-    let range = ranges.iter().rfind(|range| range.first.time <= time).or(ranges.first())?;
-    let (from, to) = (range.first.time, range.last.time);
-    let is_within = (from..=to.plus(slack)).contains(&time);
-    Some(is_within.then_some(range).ok_or(BackupError::NotRestorable { time, from, to }))
 }
 
 /// Returns the range's last restorable manifest that has a point at or before `time`.

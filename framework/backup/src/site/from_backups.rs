@@ -41,7 +41,7 @@ pub(super) async fn fetch(
         return Err(diverged());
     }
     feed.receipt = newest.receipt.or(feed.receipt);
-    let fulls: Vec<_> = newest.fulls.iter().filter(|full| full.chain == chain).collect();
+    let fulls: Vec<_> = newest.all_fulls().filter(|full| full.chain == chain).collect();
     let is_retained = |at: &BackupCursor| {
         let has =
             |full: &&Full| at.full.as_ref().map_or(full.after < at.manifest, |it| *it == full.dir);

@@ -15,6 +15,7 @@ mod servers;
 mod sites;
 mod splits;
 mod stopping;
+mod superseded;
 mod support;
 mod tier;
 mod writers;

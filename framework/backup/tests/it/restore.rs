@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering::SeqCst;
 
 use duractor::{RequestId, storage::Clock};
+use duractor_backup::Catalog;
 
 use crate::prelude::*;
 
@@ -183,7 +184,8 @@ async fn points_outlast_a_clock_that_is_behind_all_of_them() {
     }
     node.shutdown().await;
 
-    let listed = site.location().catalog().await.unwrap().ranges;
+    let Catalog { fulls, ranges: listed, .. } = site.location().catalog().await.unwrap();
+    assert!(fulls.iter().any(|it| it.time <= points[1].0 && it.time >= points[0].0), "{fulls:?}");
     for (n, (time, mut expected)) in points.into_iter().enumerate() {
         assert!(listed.iter().any(|it| (it.from..=it.to).contains(&time)), "{n}: {listed:?}");
         let node = site.restored(Target::Time(time), &n.to_string()).await;

@@ -1,6 +1,6 @@
 //! Shutting down on a disk that does not outlast the node.
 
-use duractor::{Singleton, config::Loader, link::dev::free_addresses};
+use duractor::Singleton;
 use duractor_backup::Backup;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
@@ -105,16 +105,9 @@ async fn empty_node_waits_until_the_store_has_answered() {
 
 /// Starts three nodes, and waits for their first backup.
 async fn cluster(site: &Site) -> Vec<Node> {
-    let addresses = Vec::from_iter(free_addresses(3).unwrap().iter().map(ToString::to_string));
+    let addresses = addresses(3);
     let start = async |at: usize| {
-        let config = Loader::new()
-            .set("node.number", (at + 1).to_string())
-            .set("node.data_dir", site.path(at.to_string()).display().to_string())
-            .set("net.listen", &addresses[at])
-            .set("net.insecure", "true")
-            .set("discovery.seeds", addresses.join(","))
-            .set("cluster.bootstrap_expect", "3")
-            .set("cluster.shards", "2");
+        let config = member(&addresses, at, &site.path(at.to_string())).set("cluster.shards", "2");
         Node::clustered(config.load().unwrap()).register(Notes::<KEPT>).start().await.unwrap()
     };
     let nodes = join_all((0..3).map(start)).await;

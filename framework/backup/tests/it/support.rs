@@ -12,9 +12,10 @@ use std::{
 use bytes::Bytes;
 use duractor::{
     Env,
-    config::{BackupSection, Config},
+    config::{BackupSection, Config, Loader},
     encryption::Keyring,
     entities::Ask,
+    link::dev::free_addresses,
     prelude::*,
 };
 use duractor_backup::{
@@ -259,6 +260,21 @@ impl Site {
     pub(crate) fn count(&self, prefix: &str) -> usize {
         self.store.objects().keys().filter(|name| name.starts_with(prefix)).count()
     }
+}
+
+pub(crate) fn addresses(nodes: usize) -> Vec<String> {
+    free_addresses(nodes).unwrap().iter().map(ToString::to_string).collect()
+}
+
+/// Returns the settings of one of the nodes that form a cluster at these addresses.
+pub(crate) fn member(addresses: &[String], at: usize, dir: &Path) -> Loader {
+    Loader::new()
+        .set("node.number", (at + 1).to_string())
+        .set("node.data_dir", dir.display().to_string())
+        .set("net.listen", &addresses[at])
+        .set("net.insecure", "true")
+        .set("discovery.seeds", addresses.join(","))
+        .set("cluster.bootstrap_expect", addresses.len().to_string())
 }
 
 pub(crate) async fn wait_for_problem(backup: &Backup, text: &str) {

@@ -1,11 +1,8 @@
 //! Which cluster may write to a location.
 
-use std::time::SystemTime;
+use std::sync::atomic::Ordering::SeqCst;
 
-use duractor::{
-    cluster::NodeQuery, config::Config, encryption::Keyring, link::dev::free_addresses,
-    storage::Clock,
-};
+use duractor::{cluster::NodeQuery, config::Config, encryption::Keyring};
 use duractor_backup::{Backup, BackupSetup, BackupStatus, Location};
 
 use crate::{
@@ -13,20 +10,6 @@ use crate::{
     prelude::*,
     privacy::master_key,
 };
-
-/// A clock that is a minute ahead, so that earlier writers seem to have been silent.
-struct Later(Arc<dyn Clock>);
-
-impl Clock for Later {
-    fn now(&self) -> Timestamp {
-        (SystemTime::from(self.0.now()) + Duration::from_secs(60)).into()
-    }
-}
-
-async fn start_later(site: &Site, name: &str) -> Node {
-    let env = Env { clock: Arc::new(Later(Env::production().clock)), ..Env::production() };
-    site.builder(name).env(env).start().await.unwrap()
-}
 
 /// Copies a running node, and lets the original write on. Returns the copy, which has restarted and
 /// written past the original's positions, and the original's last point.
@@ -156,17 +139,10 @@ impl NodeQuery for AskOrigin {
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_without_a_record_waits_for_a_starting_node() {
     let site = Site::new();
-    let addresses: Vec<_> = free_addresses(2).unwrap().iter().map(ToString::to_string).collect();
+    let addresses = addresses(2);
     let dir = |name: &str, at: usize| format!("{name}/{at}");
     let start = async |name: &str, at: usize| {
-        let config = Loader::new()
-            .set("node.number", (at + 1).to_string())
-            .set("node.data_dir", site.path(dir(name, at)).display().to_string())
-            .set("net.listen", &addresses[at])
-            .set("net.insecure", "true")
-            .set("discovery.seeds", addresses.join(","))
-            .set("cluster.bootstrap_expect", "2")
-            .set("cluster.shards", "1");
+        let config = member(&addresses, at, &site.path(dir(name, at))).set("cluster.shards", "1");
         Node::clustered(config.load().unwrap()).register(Notes::<KEPT>).start().await.unwrap()
     };
     let nodes: [Node; 2] = tokio::join!(start("original", 0), start("original", 1)).into();
@@ -433,7 +409,8 @@ async fn unrelated_cluster_writes_nothing() {
 
 #[tokio::test]
 async fn restored_cluster_continues_the_backups_of_a_stopped_one() {
-    let site = Site::new();
+    let mut site = Site::new();
+    let clock = site.stepped_clock();
     let node = site.node("old").await;
     let backup = site.back_up(&node);
     note::<KEPT>(&node, "a", "good").await;
@@ -444,10 +421,13 @@ async fn restored_cluster_continues_the_backups_of_a_stopped_one() {
 
     let restore = site.location().restore(Target::Time(good)).segment_bytes(SEGMENT_BYTES);
     restore.take_over(true).run(site.path("new")).await.unwrap();
-    let node = start_later(&site, "new").await;
+    // The earlier writer then seems to have been silent.
+    clock.ahead_ms.store(60_000, SeqCst);
+    let node = site.node("new").await;
     note::<KEPT>(&node, "a", "better").await;
     site.back_up(&node).flush().await.unwrap();
     node.shutdown().await;
+    clock.ahead_ms.store(0, SeqCst);
 
     for (target, last) in [(Target::Time(bad), "bad"), (Target::Latest, "better")] {
         let node = site.restored(target, last).await;

@@ -6,7 +6,6 @@ use duractor::{
     NodeBuilder, RequestId,
     config::{ErasureSection, SiteSection},
     encryption::{Keyring, MasterKey},
-    link::dev::free_addresses,
     projection::{Batch, ProjectionPhase, ProjectionSpec, Sink, SinkError, Worker},
     query::{Action, EventQuery},
     site::SiteRole,
@@ -355,16 +354,9 @@ mod slow {
     #[ignore = "slow; .ci/full runs it"]
     async fn a_fenced_cluster_purges_the_snapshots_of_an_earlier_attempt() {
         let (net, disks) = (Arc::<Network>::default(), Disks::new());
-        let addresses: Vec<_> =
-            free_addresses(3).unwrap().iter().map(ToString::to_string).collect();
+        let addresses = addresses(3);
         let start = async |at: usize| {
-            let config = Loader::new()
-                .set("node.number", (at + 1).to_string())
-                .set("node.data_dir", disks.path(format!("a/{at}")).display().to_string())
-                .set("net.listen", &addresses[at])
-                .set("net.insecure", "true")
-                .set("discovery.seeds", addresses.join(","))
-                .set("cluster.bootstrap_expect", "3")
+            let config = member(&addresses, at, &disks.path(format!("a/{at}")))
                 .set("cluster.shards", "3")
                 .set("erasure.interval_ms", "10");
             let builder = Node::clustered(config.load().unwrap()).register(Notes::<KEPT>);

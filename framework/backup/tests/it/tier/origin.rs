@@ -2,10 +2,9 @@
 
 use std::io;
 
-use duractor::{cluster::NodeQuery, config::Loader, link::dev::free_addresses};
+use duractor::cluster::NodeQuery;
 use duractor_journal::{
     disk::{Disk, DiskFile, DiskLock, StdDisk},
-    env::Clock,
     origin::Origin,
 };
 
@@ -35,15 +34,6 @@ impl Disk for Mounted {
 
     fn volume(&self, _: &Path) -> io::Result<u64> {
         Ok(self.0)
-    }
-}
-
-/// A clock that is some days ahead.
-struct Later(u64);
-
-impl Clock for Later {
-    fn now(&self) -> Timestamp {
-        Env::production().clock.now().plus(Duration::from_secs(self.0 * 86_400))
     }
 }
 
@@ -90,10 +80,11 @@ async fn renamed_directory_needs_no_command_and_a_moved_one_needs_either() {
 /// After each reboot, the status asked for `tier clean`.
 #[tokio::test(start_paused = true)]
 async fn remount_is_no_problem_and_keeps_the_objects_for_a_week() {
-    let site = Site::new();
-    let start = async |mount, day| {
-        let env =
-            Env { disk: Arc::new(Mounted(mount)), clock: Arc::new(Later(day)), ..inline_env() };
+    let mut site = Site::new();
+    let clock = site.stepped_clock();
+    let start = async |mount, day: u64| {
+        clock.ahead_ms.store(day * 86_400_000, SeqCst);
+        let env = Env { disk: Arc::new(Mounted(mount)), clock: clock.clone(), ..inline_env() };
         let node = start_with(&site, site.builder("data").env(env), &config("file:///tier")).await;
         tokio::time::sleep(GRACE).await;
         node
@@ -130,15 +121,9 @@ impl NodeQuery for OriginalSince {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_member_that_has_stayed_in_place_ends_the_doubt() {
     let site = Site::new();
-    let addresses = Vec::from_iter(free_addresses(2).unwrap().iter().map(ToString::to_string));
+    let addresses = addresses(2);
     let start = async |at: usize, mount| {
-        let config = Loader::new()
-            .set("node.number", (at + 1).to_string())
-            .set("node.data_dir", site.path(at.to_string()).display().to_string())
-            .set("net.listen", &addresses[at])
-            .set("net.insecure", "true")
-            .set("discovery.seeds", addresses.join(","))
-            .set("cluster.bootstrap_expect", "2")
+        let config = member(&addresses, at, &site.path(at.to_string()))
             .set("cluster.shards", "1")
             .set("tier.url", "file:///tier");
         let env = Env { disk: Arc::new(Mounted(mount)), ..Env::production() };
@@ -159,7 +144,7 @@ async fn only_a_member_that_has_stayed_in_place_ends_the_doubt() {
     let (asked, questions) = std::sync::mpsc::channel();
     first.cluster().unwrap().answer(move |_: OriginalSince| {
         let _ = asked.send(());
-        Box::pin(async { Some(Later(1).now()) })
+        Box::pin(async { Some(Env::production().clock.now().plus(Duration::from_hours(24))) })
     });
     attach(&second);
     for _ in 0..2 {
