@@ -5,11 +5,13 @@ use std::{
     time::Duration,
 };
 
-use axum::http::Uri;
 use clap::Args;
-use duractor_admin::http::{ClientTls, is_loopback};
+use duractor_admin::http::ClientTls;
 
-use crate::failure::{Exit, Failure, Result};
+use crate::{
+    failure::{Exit, Failure, Result},
+    parse::{base_url, parse_duration},
+};
 
 const TOKEN_VARIABLE: &str = "DURACTOR_ADMIN_TOKEN";
 
@@ -91,65 +93,4 @@ impl Connection {
 fn read_token(path: &Path) -> Result<String> {
     // The path is not repeated, because it may be the token itself.
     std::fs::read_to_string(path).map_err(|error| Failure::file(Path::new("--token-file"), error))
-}
-
-fn base_url(at: &str, wants_tls: bool) -> std::result::Result<String, &'static str> {
-    let expected = "expected http://HOST:PORT or https://HOST:PORT, optionally with a path";
-    // The token must not cross the network in plain text unless the address asks for that.
-    let plain = format!("http://{at}").parse::<Uri>();
-    let is_local = plain.is_ok_and(|uri| uri.host().is_some_and(is_loopback));
-    let default = if is_local && !wants_tls { "http" } else { "https" };
-    let (scheme, rest) = at.split_once("://").unwrap_or((default, at));
-    let scheme = scheme.to_ascii_lowercase();
-    let uri: Uri = format!("{scheme}://{rest}").parse().map_err(|_| expected)?;
-    let authority = uri.authority().ok_or(expected)?;
-    if authority.as_str().contains('@') {
-        return Err("pass credentials in DURACTOR_ADMIN_TOKEN or --token-file, not in the URL");
-    }
-    let has_valid_port = authority.port().is_some() || authority.as_str() == authority.host();
-    if authority.host().is_empty() || !has_valid_port || uri.query().is_some() {
-        return Err(expected);
-    }
-    match scheme.as_str() {
-        "http" if wants_tls => Err("--ca and --cert need an https address"),
-        "http" | "https" => {
-            let path = uri.path().trim_end_matches('/').trim_end_matches("/api/v1");
-            Ok(format!("{scheme}://{authority}{path}"))
-        }
-        _ => Err(expected),
-    }
-}
-
-/// Parses a positive duration with a unit. The limit keeps deadlines from overflowing.
-pub(crate) fn parse_duration(text: &str) -> std::result::Result<Duration, String> {
-    const MAX: Duration = Duration::from_secs(100 * 366 * 86_400);
-    match humantime::parse_duration(text.trim()) {
-        Ok(duration) if !duration.is_zero() && duration <= MAX => Ok(duration),
-        Ok(_) => Err("expected more than zero, and at most 100 years".to_owned()),
-        Err(_) => Err("expected a number with a unit, such as 30s, 5m, 12h or 90d".to_owned()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn addresses_are_normalized() {
-        for (at, tls, expected) in [
-            ("localhost:9000", false, "http://localhost:9000"),
-            ("localhost:9000", true, "https://localhost:9000"),
-            ("[::1]:9000", false, "http://[::1]:9000"),
-            ("shop.example:9000", false, "https://shop.example:9000"),
-            ("http://shop.example:9000", false, "http://shop.example:9000"),
-            ("HTTP://[::1]:9000/", false, "http://[::1]:9000"),
-            ("https://localhost/admin/api/v1/", false, "https://localhost/admin"),
-        ] {
-            assert_eq!(base_url(at, tls).as_deref(), Ok(expected));
-        }
-        for at in ["ftp://a", "http://", ":9000", "a:99999", "a:b", "u:p@a", "a/?b", "a b"] {
-            assert!(base_url(at, false).is_err(), "{at}");
-        }
-        assert!(base_url("http://localhost:9000", true).is_err());
-    }
 }

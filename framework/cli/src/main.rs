@@ -1,7 +1,7 @@
 //! The `duractor` command, for operating Duractor nodes and clusters.
 
-// Each module imports only those before it: text, describe, failure, output, connection, client,
-// doctor, local, remote, commands, help.
+// Each module imports only those before it: text, parse, describe, failure, output, connection,
+// client, doctor, local, remote, commands, help.
 
 mod client;
 mod commands;
@@ -12,6 +12,7 @@ mod failure;
 mod help;
 mod local;
 mod output;
+mod parse;
 mod remote;
 mod text;
 

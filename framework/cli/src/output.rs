@@ -4,6 +4,7 @@ use std::{
     cell::OnceCell,
     fmt::Display,
     io::{self, IsTerminal, Write},
+    time::Duration,
 };
 
 use comfy_table::{Table, presets::NOTHING};
@@ -155,7 +156,11 @@ pub(crate) fn progress_bar(is_wanted: bool, length: u64, template: &str) -> Prog
     let style = ProgressStyle::with_template(template);
     let style = style.unwrap_or_else(|_| ProgressStyle::default_bar()).progress_chars("=> ");
     let bar = if is_wanted { ProgressBar::new(length) } else { ProgressBar::hidden() };
-    bar.with_style(style).with_finish(ProgressFinish::AndClear)
+    let bar = bar.with_style(style).with_finish(ProgressFinish::AndClear);
+    if template.contains("{elapsed") && !bar.is_hidden() {
+        bar.enable_steady_tick(Duration::from_millis(200));
+    }
+    bar
 }
 
 /// Prints text on standard error, keeping its line breaks.

@@ -2,11 +2,8 @@
 
 use std::{
     fmt::{Display, Write},
-    sync::LazyLock,
     time::{Duration, UNIX_EPOCH},
 };
-
-use duractor::Env;
 
 /// The last second that RFC 3339 can express.
 const MAX_TIME_S: u64 = 253_402_300_799;
@@ -50,19 +47,6 @@ pub(crate) fn escape_json(json: &str) -> String {
 pub(crate) fn time(ms: u64) -> String {
     let time = UNIX_EPOCH + Duration::from_secs((ms / 1000).min(MAX_TIME_S));
     humantime::format_rfc3339_seconds(time).to_string()
-}
-
-/// Parses a time in RFC 3339, a date, which starts at midnight in UTC, or an age such as `24h`.
-pub(crate) fn parse_time(text: &str) -> Result<u64, String> {
-    static NOW: LazyLock<u64> = LazyLock::new(|| Env::production().clock.now().0);
-    let text = text.trim();
-    let midnight = if text.len() == "2025-03-01".len() { "T00:00:00Z" } else { "" };
-    let time = chrono::DateTime::parse_from_rfc3339(&format!("{text}{midnight}")).ok();
-    let age = || u64::try_from(humantime::parse_duration(text).ok()?.as_millis()).ok();
-    let expected = "expected an age such as 24h, a date such as 2025-03-01, or a time with an \
-                    offset such as 2025-03-01T12:00:00Z or 2025-03-01T13:00:00+01:00";
-    let time = time.and_then(|time| time.timestamp_millis().try_into().ok());
-    time.or_else(|| Some(NOW.saturating_sub(age()?))).ok_or_else(|| expected.to_owned())
 }
 
 /// Like [`time`], with milliseconds.
@@ -145,18 +129,5 @@ mod tests {
     fn any_time_can_be_formatted() {
         assert_eq!(time(86_400_999), "1970-01-02T00:00:00Z");
         assert_eq!(time(u64::MAX), "9999-12-31T23:59:59Z");
-    }
-
-    #[test]
-    fn times_need_an_offset() {
-        for text in ["1970-01-02", "1970-01-02t00:00:00z", "1970-01-02 01:30:00+01:30"] {
-            assert_eq!(parse_time(text), Ok(86_400_000), "{text}");
-        }
-        assert_eq!(parse_time("1h").unwrap() - parse_time("1day 1h").unwrap(), 86_400_000);
-        assert_eq!(parse_time("1970-01-01T23:00:00.25-01:00"), Ok(86_400_250));
-        for text in ["", "1970-01-02T00:00:00", "1970-13-01", "1740830400", "ééééééé", "now"]
-        {
-            assert!(parse_time(text).is_err(), "{text}");
-        }
     }
 }

@@ -16,7 +16,8 @@ use super::keys::KeyArgs;
 use crate::{
     failure::{Exit, Failure, Result, problems},
     output::{Output, progress_bar, row},
-    text::{bytes, count, exact_time, parse_time},
+    parse::parse_time,
+    text::{bytes, count, exact_time},
 };
 
 #[derive(Args)]

@@ -20,9 +20,9 @@ use x509_parser::{extensions::GeneralName, time::ASN1Time};
 
 use super::token::NewUser;
 use crate::{
-    connection::parse_duration,
     failure::{Exit, Failure, Result},
     output::Output,
+    parse::parse_duration,
     text::{duration, list, optional, time},
 };
 

@@ -13,9 +13,9 @@ use tokio::time::{Instant, sleep};
 use super::{Confirmed, Remote, Why};
 use crate::{
     client::{Reply, Route},
-    connection::parse_duration,
     failure::{Exit, Result},
     output::{Output, progress_bar},
+    parse::parse_duration,
     text::{count, escape, list, yes_no},
 };
 

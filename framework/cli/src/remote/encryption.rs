@@ -13,10 +13,11 @@ use tokio::time::{Instant, sleep};
 use super::{Remote, Why, note_unreachable};
 use crate::{
     client::{Client, Route},
-    connection::{Connection, parse_duration},
+    connection::Connection,
     failure::{Exit, Result},
     local::{key_file, keys::KeyArgs},
     output::{Output, progress_bar, row},
+    parse::parse_duration,
     text::{bytes, list, name, optional},
 };
 

@@ -5,8 +5,8 @@ use std::io::{IsTerminal, stdin};
 use clap::{Args, Subcommand, builder::NonEmptyStringValueParser};
 use duractor::tenant::Tenant;
 use duractor_admin::api::{
-    Commands, Deleted, EntityEvent, EntityEvents, EntityState, EntitySummary, KeyPage, KindSchemas,
-    Kinds, StatePage,
+    Commands, EntityEvent, EntityEvents, EntityState, EntitySummary, KeyPage, KindSchemas, Kinds,
+    StatePage,
 };
 
 use super::{
@@ -20,7 +20,8 @@ use crate::{
     describe::{entity_name, full_name},
     failure::Result,
     output::{Output, row},
-    text::{escape_json, list, name, optional, parse_time, time, yes_no},
+    parse::parse_time,
+    text::{escape_json, list, name, optional, time, yes_no},
 };
 
 #[derive(Subcommand)]
@@ -210,8 +211,7 @@ impl Remote<'_> {
                 let warning = format!("Deleting {name} cannot be undone.");
                 // Scripts are not asked.
                 self.out.confirm(flags.yes || !stdin().is_terminal(), &warning, "yes")?;
-                let show = |out: &Output, it: &Deleted| out.line(&it.message);
-                self.change_and_show(entity.route(&["delete"]), flags.why.body(), show).await
+                self.change(entity.route(&["delete"]), flags.why.body()).await
             }
             EntitiesCommand::Erase { entity, erase } => {
                 self.erase(|below| entity.route(below), erase).await

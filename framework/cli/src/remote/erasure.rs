@@ -12,9 +12,9 @@ use tokio::time::{Instant, sleep};
 use super::{Confirmed, Remote, drain::Bar, paging::note_skipped};
 use crate::{
     client::{Reply, Route},
-    connection::parse_duration,
     failure::{Exit, Result},
     output::{Output, row},
+    parse::parse_duration,
     text::{list, name, optional, time},
 };
 

@@ -4,7 +4,6 @@ use std::{
     fs::File,
     io::{self, BufWriter, IsTerminal, Write},
     path::{Path, PathBuf},
-    time::Duration,
 };
 
 use axum::body::Body;
@@ -15,13 +14,13 @@ use indicatif::ProgressBar;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::{Remote, lines::Lines};
+use super::{Remote, lines::Lines, query::Selection};
 use crate::{
     client::{Client, Route},
     connection::Connection,
     failure::{Exit, Failure, Result},
     output::{self, Output},
-    text::{count, escape_json, parse_time},
+    text::{count, escape_json},
 };
 
 /// The steps of the progress bar for each shard.
@@ -32,22 +31,8 @@ pub(crate) struct Export {
     /// Only entities of this tenant [default: all tenants; with a key, the default tenant]
     #[arg(long, value_name = "NAME")]
     tenant: Option<Tenant>,
-    /// Only entities of this kind; can be repeated
-    #[arg(long)]
-    kind: Vec<String>,
-    /// Only entities with this key; with --cert, this is the private key instead
-    // This hides the global flag of the same name, and must have its type.
-    #[arg(long)]
-    key: Option<String>,
-    /// Like --key, and also works with --cert
-    #[arg(long, value_name = "KEY")]
-    entity_key: Option<String>,
-    /// Only events at or after this time, such as 24h, 2025-03-01 or 2025-03-01T12:00:00Z
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    since: Option<u64>,
-    /// Only events before this time
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    until: Option<u64>,
+    #[command(flatten)]
+    selection: Selection,
     /// Write each entity's current state instead of its events; this cannot be imported
     #[arg(long, conflicts_with_all = ["since", "until", "divergent"])]
     states: bool,
@@ -67,29 +52,18 @@ pub(crate) struct Export {
 
 /// Returns a progress bar, which is hidden unless a person is watching.
 pub(super) fn progress_bar(is_wanted: bool) -> ProgressBar {
-    let template = "[{bar:30}] {percent:>3}% {elapsed:>3} {wide_msg}";
-    let bar = output::progress_bar(is_wanted, 1, template);
-    if !bar.is_hidden() {
-        bar.enable_steady_tick(Duration::from_millis(200));
-    }
-    bar
+    output::progress_bar(is_wanted, 1, "[{bar:30}] {percent:>3}% {elapsed:>3} {wide_msg}")
 }
 
 impl Export {
     pub(crate) async fn run(mut self, mut connection: Connection, out: &Output) -> Result {
-        let key = connection.take_entity_key().and(self.key.take());
-        let key = self.entity_key.take().or(key);
+        let route = Route::api(if self.divergent { "site/divergent" } else { "export" });
+        let route = self.selection.add_to(route, &mut connection)?;
         let remote = Remote { client: Client::new(&connection)?, out };
-        if self.since.zip(self.until).is_some_and(|(since, until)| since >= until) {
-            return Err(Exit::Usage.because("--since must be earlier than --until"));
-        }
-        if self.divergent && key.is_some() {
+        if self.divergent && self.selection.entity_key.is_some() {
             return Err(Exit::Usage.because("--divergent cannot be limited to a key"));
         }
-        let route = Route::api(if self.divergent { "site/divergent" } else { "export" });
-        let route = self.kind.iter().fold(route, |it, kind| it.query("kind", Some(kind)));
-        let route = route.query("key", key).query("tenant", self.tenant.as_ref());
-        let route = route.query("since_ms", self.since).query("until_ms", self.until);
+        let route = route.query("tenant", self.tenant.as_ref());
         let route = route.query("states", self.states.then_some(true));
         match self.output.as_deref().filter(|path| *path != Path::new("-")) {
             Some(path) => self.save(&remote, route, path).await,

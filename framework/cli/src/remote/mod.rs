@@ -98,7 +98,7 @@ impl Remote<'_> {
         .await
     }
 
-    /// Makes a change and prints what was done.
+    /// Makes a change and prints the `message` of the response.
     async fn change(&self, route: Route, body: impl Serialize) -> Result {
         self.change_and_show(route, body, |out, done: &Done| out.line(&done.message)).await
     }

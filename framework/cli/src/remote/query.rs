@@ -18,7 +18,8 @@ use crate::{
     describe::entity_name,
     failure::{Exit, Result},
     output::{Output, row},
-    text::{exact_time, list, parse_time},
+    parse::parse_time,
+    text::{exact_time, list},
 };
 
 /// How long each request waits for new events.
@@ -30,31 +31,17 @@ const RETRIES: usize = 10;
 
 #[derive(Args)]
 pub(crate) struct Query {
-    /// Only entities of this kind; can be repeated
-    #[arg(long)]
-    kind: Vec<String>,
+    #[command(flatten)]
+    selection: Selection,
     /// Only events with this tag; can be repeated
     #[arg(long)]
     tag: Vec<String>,
-    /// Only entities with this key; with --cert, this is the private key instead
-    // This hides the global flag of the same name, and must have its type.
-    #[arg(long)]
-    key: Option<String>,
-    /// Like --key, and also works with --cert
-    #[arg(long, value_name = "KEY")]
-    entity_key: Option<String>,
     /// Only entities whose key starts with this text
     #[arg(long, value_name = "TEXT")]
     key_prefix: Option<String>,
     /// Only entities of this tenant [default: all tenants]
     #[arg(long)]
     tenant: Option<Tenant>,
-    /// Only events at or after this time, such as 24h, 2025-03-01 or 2025-03-01T12:00:00Z
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    since: Option<u64>,
-    /// Only events before this time
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    until: Option<u64>,
     /// Omit the payloads, which needs no payloads permission
     #[arg(long)]
     timeline: bool,
@@ -68,6 +55,41 @@ pub(crate) struct Query {
     count: Option<u64>,
 }
 
+// The flags with which a query and an export select events.
+#[derive(Args)]
+pub(super) struct Selection {
+    /// Only entities of this kind; can be repeated
+    #[arg(long)]
+    kind: Vec<String>,
+    /// Only entities with this key; with --cert, this is the private key instead
+    // This hides the global flag of the same name, and must have its type.
+    #[arg(long)]
+    key: Option<String>,
+    /// Like --key, and also works with --cert
+    #[arg(long, value_name = "KEY")]
+    pub(super) entity_key: Option<String>,
+    /// Only events at or after this time, such as 24h, 2025-03-01 or 2025-03-01T12:00:00Z
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    since: Option<u64>,
+    /// Only events before this time
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    until: Option<u64>,
+}
+
+impl Selection {
+    /// Adds the flags to a route. Afterwards, `entity_key` has the key from either flag.
+    pub(super) fn add_to(&mut self, route: Route, connection: &mut Connection) -> Result<Route> {
+        if self.since.zip(self.until).is_some_and(|(since, until)| since >= until) {
+            return Err(Exit::Usage.because("--since must be earlier than --until"));
+        }
+        let key = connection.take_entity_key().and(self.key.take());
+        self.entity_key = self.entity_key.take().or(key);
+        let route = self.kind.iter().fold(route, |it, kind| it.query("kind", Some(kind)));
+        let route = route.query("key", self.entity_key.as_ref());
+        Ok(route.query("since_ms", self.since).query("until_ms", self.until))
+    }
+}
+
 const GAP: &str = "warning: events were deleted, so the results may be incomplete";
 
 impl Page for QueryPage {
@@ -79,17 +101,11 @@ impl Page for QueryPage {
 
 impl Query {
     pub(crate) async fn run(mut self, mut connection: Connection, out: &Output) -> Result {
-        let key = connection.take_entity_key().and(self.key.take());
-        let key = self.entity_key.take().or(key);
-        let remote = Remote { client: Client::new(&connection)?, out };
-        if self.since.zip(self.until).is_some_and(|(since, until)| since >= until) {
-            return Err(Exit::Usage.because("--since must be earlier than --until"));
-        }
         let route = Route::api(if self.timeline { "query/timeline" } else { "query/events" });
-        let route = self.kind.iter().fold(route, |it, kind| it.query("kind", Some(kind)));
+        let route = self.selection.add_to(route, &mut connection)?;
+        let remote = Remote { client: Client::new(&connection)?, out };
         let route = self.tag.iter().fold(route, |it, tag| it.query("tag", Some(tag)));
-        let route = route.query("key", key).query("key_prefix", self.key_prefix.as_ref());
-        let route = route.query("since_ms", self.since).query("until_ms", self.until);
+        let route = route.query("key_prefix", self.key_prefix.as_ref());
         let route = route.query("tenant", self.tenant.as_ref());
         if self.follow {
             return self.follow(&remote, route).await;

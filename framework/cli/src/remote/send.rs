@@ -328,8 +328,7 @@ impl Run<'_> {
     }
 
     fn entity(&self, target: &SendTarget) -> String {
-        let tenant = target.tenant.as_ref().filter(|tenant| !tenant.is_default());
-        full_name(tenant, &self.flags.kind, &target.key)
+        full_name(target.tenant.as_ref(), &self.flags.kind, &target.key)
     }
 }
 

@@ -2,8 +2,8 @@
 
 use clap::Subcommand;
 use duractor_admin::api::{
-    AbandonedPage, CallChanged, CallPage, CallRequest, DiscardRequest, FailDeliveryRequest,
-    FailReminderRequest, FailingList, QuarantinePage, Released, Retries, RetryRequest, WorkEnded,
+    AbandonedPage, CallPage, CallRequest, DiscardRequest, FailDeliveryRequest, FailReminderRequest,
+    FailingList, QuarantinePage, Retries, RetryRequest,
 };
 
 use super::{
@@ -134,8 +134,7 @@ impl Remote<'_> {
                 self.show_pages(Route::api("quarantine"), paging, show_quarantine).await
             }
             QuarantineCommand::Clear { entity, why } => {
-                let show = |out: &Output, it: &Released| out.line(&it.message);
-                self.change_and_show(entity.route(&["release"]), why.body(), show).await
+                self.change(entity.route(&["release"]), why.body()).await
             }
         }
     }
@@ -154,8 +153,7 @@ impl Remote<'_> {
                 }
             };
         let request = CallRequest { reason: why.text(), number };
-        let show = |out: &Output, it: &CallChanged| out.line(&it.message);
-        self.change_and_show(entity.route(&["calls", change]), request, show).await
+        self.change(entity.route(&["calls", change]), request).await
     }
 
     pub(crate) async fn deliveries(&self, command: Option<DeliveriesCommand>) -> Result {
@@ -171,21 +169,18 @@ impl Remote<'_> {
                 let warning = "The delivery will not take effect, or its outcome will be dropped.";
                 self.out.confirm(flags.yes, warning, "yes")?;
                 let request = FailDeliveryRequest { reason: flags.why.text(), number };
-                self.change_and_show(sender.route(&["deliveries", "fail"]), request, show_ended)
-                    .await
+                self.change(sender.route(&["deliveries", "fail"]), request).await
             }
             DeliveriesCommand::FailReminder { entity, name, flags } => {
                 let warning = "This occurrence of the reminder will never take effect.";
                 self.out.confirm(flags.yes, warning, "yes")?;
                 let request = FailReminderRequest { reason: flags.why.text(), name };
-                self.change_and_show(entity.route(&["reminders", "fail"]), request, show_ended)
-                    .await
+                self.change(entity.route(&["reminders", "fail"]), request).await
             }
             DeliveriesCommand::Discard { sender, number, flags } => {
                 self.out.confirm(flags.yes, "A discarded delivery can never be retried.", "yes")?;
                 let request = DiscardRequest { reason: flags.why.text(), number };
-                let route = sender.route(&["deliveries", "discard"]);
-                self.change_and_show(route, request, show_ended).await
+                self.change(sender.route(&["deliveries", "discard"]), request).await
             }
             DeliveriesCommand::Retry { sender, number, force, flags } => {
                 let warning = "A forced retry may take effect twice.";
@@ -230,10 +225,6 @@ fn show_calls(out: &Output, pages: &[CallPage]) {
     });
     let header = ["TENANT", "KIND", "KEY", "NUMBER", "ACTIVITY", "SINCE", "FAILURES", "LAST ERROR"];
     out.table(header, rows, "No pending calls.");
-}
-
-fn show_ended(out: &Output, ended: &WorkEnded) {
-    out.line(&ended.message);
 }
 
 fn show_failing(out: &Output, all: &FailingList) {

@@ -2,7 +2,7 @@
 
 use clap::Subcommand;
 use duractor::tenant::Tenant;
-use duractor_admin::api::{Done, Reason, WorkflowEntry, WorkflowPage, WorkflowTimeline};
+use duractor_admin::api::{WorkflowEntry, WorkflowPage, WorkflowTimeline};
 
 use super::{
     Confirmed, Remote,
@@ -89,9 +89,7 @@ impl Remote<'_> {
             }
         };
         self.out.confirm(flags.yes, warning, "yes")?;
-        let request = Reason { reason: flags.why.text() };
-        let show = |out: &Output, it: &Done| out.line(&it.message);
-        self.change_and_show(entity.route(&["workflow", change]), request, show).await
+        self.change(entity.route(&["workflow", change]), flags.why.body()).await
     }
 }
 

@@ -18,7 +18,10 @@ use duractor_postgres::fuzzing as postgres;
 use duractor_sinks::embedded::fuzzing as embedded;
 use duractor_snapshot::fuzzing as snapshot;
 
-use super::target::{SERDE, SMALL, Target};
+use super::{
+    cli,
+    target::{SERDE, SMALL, Target},
+};
 
 /// A decoder of a group. Returns `false` if it can tell that the input was rejected.
 pub type Decoder = fn(&[u8]) -> bool;
@@ -126,4 +129,6 @@ groups! {
         snapshot::salvaged_page,
         admin::audit_chain,
     ];
+    // The flags of the `duractor` command, the numbers in its SQL, and its stream of events.
+    cli_text, SERDE, [cli::time, cli::duration, cli::address, cli::number, cli::events];
 }

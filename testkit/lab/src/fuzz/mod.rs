@@ -8,6 +8,7 @@
 //! `fuzz/all.sh` runs the same targets with libFuzzer.
 
 mod application;
+mod cli;
 mod groups;
 mod log;
 mod target;

@@ -19,13 +19,14 @@ use serde_json::Value;
 use sqlparser::ast::Expr;
 
 use super::{
-    exact::{self, is_number},
+    exact,
     plan::{Plan, SYNTAX},
     rewrite::{Collation, MILLIS, rewrite},
 };
 use crate::{
     failure::{Exit, Failure, Result},
-    text::{exact_time, list, parse_time},
+    parse::{is_number, parse_time},
+    text::{exact_time, list},
 };
 
 const BOOLEAN: &str = "BOOLEAN";

@@ -9,21 +9,10 @@ use rusqlite::{
     types::ValueRef,
 };
 
+use crate::parse::is_number;
+
 /// The digits after the point to which a quotient is rounded.
 const QUOTIENT_SCALE: i64 = 28;
-
-/// Returns whether text is a number as JSON or SQLite writes one. Codes such as `007` and `1e3` are
-/// not.
-pub(super) fn is_number(text: &str) -> bool {
-    let are_digits = |it: &str| !it.is_empty() && it.bytes().all(|byte| byte.is_ascii_digit());
-    let unsigned = text.strip_prefix('-').unwrap_or(text);
-    let (whole, rest) = unsigned.split_once('.').unwrap_or((unsigned, "0"));
-    let (fraction, exponent) = rest.split_once('e').unwrap_or((rest, "+0"));
-    let exponent = exponent.strip_prefix(['+', '-']).filter(|digits| digits.len() <= 3);
-    [whole, fraction].into_iter().all(are_digits)
-        && exponent.is_some_and(are_digits)
-        && (whole == "0" || !whole.starts_with('0'))
-}
 
 fn number(text: &str) -> Option<BigDecimal> {
     is_number(text).then(|| text.parse().ok())?

@@ -9,7 +9,7 @@ mod plan;
 mod print;
 mod rewrite;
 
-use std::{io, time::Duration};
+use std::io;
 
 use clap::Args;
 use duractor::{export::Marker, inspect::TableWarning, tenant::Tenant};
@@ -94,24 +94,14 @@ impl Remote<'_> {
             }
             loader.finish(&plan)?;
         }
-        let bar = progress_bar(!self.out.json, 0, "{spinner} {elapsed:>3} computing the result");
-        if !bar.is_hidden() {
-            bar.enable_steady_tick(Duration::from_millis(200));
-        }
+        let _bar = progress_bar(!self.out.json, 0, "{spinner} {elapsed:>3} computing the result");
         database.run(&plan)
     }
 
     async fn load(&self, route: Route, request: &ReadRows, into: &mut Loader<'_>) -> Result {
-        let bar = progress_bar(
-            !self.out.json,
-            0,
-            "{spinner} {elapsed:>3} read {human_pos} rows of {msg}",
-        );
-        let bar = bar.with_message(into.table.name.clone());
-        if !bar.is_hidden() {
-            bar.enable_steady_tick(Duration::from_millis(200));
-        }
         let name = into.table.name.clone();
+        let template = "{spinner} {elapsed:>3} read {human_pos} rows of {msg}";
+        let bar = progress_bar(!self.out.json, 0, template).with_message(name.clone());
         let incomplete = |cause: String| {
             let failure =
                 Exit::Unreachable.because(format!("the table {name} is incomplete: {cause}"));

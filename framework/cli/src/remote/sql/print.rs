@@ -2,10 +2,11 @@
 
 use serde_json::Value;
 
-use super::{database::Answer, exact::is_number};
+use super::database::Answer;
 use crate::{
     failure::{Exit, Result},
     output::Output,
+    parse::is_number,
     text::{count, escape},
 };
 

@@ -102,7 +102,7 @@ impl Rewriter {
             Expr::Value(literal) if let Value::Number(text, _) = &literal.value => {
                 let is_rounded = text.len() > FLOAT_DIGITS && text.parse::<i64>().is_err();
                 let collation = if text.contains('.') { Decimal } else { Whole };
-                let is_exact = is_rounded && super::exact::is_number(text);
+                let is_exact = is_rounded && crate::parse::is_number(text);
                 (format!("'{text}'"), is_exact.then_some(collation))
             }
             Expr::UnaryOp { op: UnaryOperator::Minus, expr } => {
