@@ -13,5 +13,6 @@ mod layers;
 mod pages;
 mod seeds;
 mod slow;
+mod splits;
 mod storage;
 mod tools;

@@ -49,7 +49,7 @@ fn cluster_invariants_hold() {
         frames_doubled while_forming crash_in_operation sink_outage sink_error";
     const COUNTS: &str = "writes_from_outside ring_commands_rejected deadlocks barriers_passed \
         occurrences drains_rehearsed formed_under_faults clusters_formed writes_awaited \
-        poison_rejected events_redelivered takeovers queries_resumed";
+        poison_rejected events_redelivered takeovers queries_resumed holders_frozen";
     let mut sum = run_clean(What::Cluster, 0..24);
     let missing = |sum: &Report| {
         let faults = FAULTS.split(' ').filter(|it| sum.faults.get(it) <= Some(&0));

@@ -95,6 +95,8 @@ pub(crate) struct Added {
 
 commands! {
     pub(crate) struct Add(pub(crate) Entry) -> ();
+    /// Adds several entries at once, each with its own event.
+    pub(crate) struct AddAll(Vec<Entry>) -> ();
     pub(crate) struct Read -> Vec<Entry>;
     struct Fill -> ();
     /// The number of a write and, if a workflow asks, the time at which its run started.
@@ -150,7 +152,7 @@ impl<const KIND: usize> EventSourced for Diary<KIND> {
     const KIND: &'static str = KINDS[KIND];
     type State = Vec<Entry>;
     type Event = Added;
-    type Commands = (Add, Read, Finished<Question>, Resumed<Add, Question>);
+    type Commands = (Add, AddAll, Read, Finished<Question>, Resumed<Add, Question>);
 
     fn apply(entries: &mut Vec<Entry>, event: &Added) {
         entries.push(event.entry);
@@ -204,6 +206,12 @@ impl<const KIND: usize> Handle<Add> for Diary<KIND> {
     }
 }
 
+impl<const KIND: usize> Handle<AddAll> for Diary<KIND> {
+    fn handle(&self, _: &Vec<Entry>, AddAll(all): AddAll, _: &Context) -> Effect<Self, ()> {
+        Self::persist_all(all.into_iter().map(|entry| Added { entry }).collect()).no_reply()
+    }
+}
+
 impl<const KIND: usize> Handle<Finished<Question>> for Diary<KIND> {
     fn handle(&self, _: &Vec<Entry>, done: Finished<Question>, _: &Context) -> Effect<Self, ()> {
         let answer = done.result.map(|()| Added { entry: Entry::Answered(done.input.0) });
@@ -234,7 +242,7 @@ pub(crate) struct Card(EntitySettings);
 impl DurableState for Card {
     const KIND: &'static str = KINDS[2];
     type State = Vec<Entry>;
-    type Commands = (Add, Read);
+    type Commands = (Add, AddAll, Read);
 
     fn settings(&self) -> EntitySettings {
         self.0.clone()
@@ -243,6 +251,10 @@ impl DurableState for Card {
 
 handler!(Card, Add, |entries, Add(entry), _| {
     Self::replace([&entries[..], &[entry]].concat()).no_reply()
+});
+
+handler!(Card, AddAll, |entries, AddAll(all), _| {
+    Self::update(entries, |entries| entries.extend(all)).no_reply()
 });
 
 handler!(Card, Read, |entries, _, _| Effect::reply(entries.clone()));
@@ -288,8 +300,9 @@ pub(crate) fn kind_of(diary: usize) -> usize {
     diary % DIARIES % 3
 }
 
-pub(crate) fn can_send(diary: usize) -> bool {
-    kind_of(diary) != 2
+/// Returns a diary that can send: this one, or the one before a [`Card`].
+pub(crate) fn sender_near(diary: usize) -> usize {
+    if kind_of(diary) == 2 { diary - 1 } else { diary }
 }
 
 pub(crate) fn tenant_of(diary: usize) -> Tenant {
@@ -346,13 +359,13 @@ pub(crate) async fn add(
     })
 }
 
-/// Adds an entry, and returns the token with which a reader can wait for it.
+/// Adds entries with one command, and returns the token with which a reader can wait for them.
 pub(crate) async fn add_with_token(
     node: &Node,
     diary: usize,
-    entry: Entry,
+    entries: Vec<Entry>,
 ) -> Result<ConsistencyToken, AskError> {
-    let add = Add(entry);
+    let add = AddAll(entries);
     with_diary!(node, diary, it => Ok(it.ask(add).timeout(ASK_TIMEOUT).with_token().await?.1))
 }
 
@@ -383,6 +396,16 @@ pub(crate) async fn read(
         Err(AskError::Erased { .. }) => Ok(None),
         entries => entries.map(Some),
     }
+}
+
+/// Returns the entries of an entity whose events have not been deleted.
+pub(crate) async fn undeleted<const KIND: usize>(
+    node: &Node,
+    id: &EntityId,
+) -> Result<Vec<Entry>, AskError> {
+    let tenant = node.tenant(tenant_of(diary_of(id).unwrap_or_default()));
+    let events = tenant.entity::<Diary<KIND>>(id.local_key())?.history(Seq(1), u64::MAX).await?;
+    Ok(events.into_iter().map(|it| it.event.entry).collect())
 }
 
 pub(crate) fn watch_state(

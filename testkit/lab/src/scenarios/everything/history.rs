@@ -104,20 +104,20 @@ impl Contents {
         self.diaries[diary].is_none()
     }
 
-    /// Returns a delivery that was sent but not applied. Fails if an entry is doubled, or was
-    /// delivered out of order or without having been sent.
-    pub(crate) fn undelivered(&self) -> Checked<Option<u64>> {
+    /// Returns the entries whose delivery or answer is missing. Fails if an entry is doubled, or
+    /// was delivered out of order or without having been sent.
+    pub(crate) fn unfinished(&self) -> Checked<Vec<Entry>> {
         let mut seen = BTreeSet::new();
         if let Some((diary, entry)) = self.entries().find(|it| !seen.insert(*it)) {
             return violated(format!("A: diary {diary} has {entry:?} twice"));
         }
         let lacks = |diary, entry| !self.is_erased(diary) && !seen.contains(&(diary, entry));
         self.check_delivery_order()?;
-        let mut undelivered = None;
+        let mut unfinished = Vec::new();
         for (diary, entry) in self.entries() {
             match entry {
                 Entry::Sent { write, from, to } if lacks(to, Entry::Took { write, from }) => {
-                    undelivered = Some(write);
+                    unfinished.push(entry);
                 }
                 Entry::Took { write, from }
                     if lacks(from, Entry::Sent { write, from, to: diary }) =>
@@ -127,7 +127,7 @@ impl Contents {
                 Entry::Called(write) | Entry::Started(write)
                     if lacks(diary, Entry::Answered(write)) =>
                 {
-                    undelivered = Some(write)
+                    unfinished.push(entry);
                 }
                 Entry::Answered(write)
                     if lacks(diary, Entry::Called(write))
@@ -140,7 +140,7 @@ impl Contents {
                 _ => {}
             }
         }
-        Ok(undelivered)
+        Ok(unfinished)
     }
 
     /// Checks that each diary has taken the deliveries of each sender in the order of sending.
@@ -200,7 +200,7 @@ impl Contents {
             return violated(format!("A: transfer {half} is half applied"));
         }
         self.check_diaries(original, is_paused)?;
-        self.undelivered().map(drop)
+        self.unfinished().map(drop)
     }
 
     /// Like [`check_prefix_of`](Self::check_prefix_of), for each diary alone.

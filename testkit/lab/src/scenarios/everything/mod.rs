@@ -147,7 +147,7 @@ async fn run_load(swarm: &Swarm, rng: &mut Rng) -> Checked {
     if let Some(abandoned) = abandoned {
         tokio::time::sleep_until(abandoned + entities::ASK_TIMEOUT).await;
     }
-    Ok(())
+    swarm.check_drained().await
 }
 
 /// Runs steps beside each other until all are done, or one fails.

@@ -105,12 +105,15 @@ pub(crate) struct Plan {
     pub(crate) segment_bytes: u64,
     pub(crate) entity_keys: bool,
     pub(crate) snapshot_every: u64,
+    pub(crate) keep_snapshots: usize,
+    /// With a low value, an entity looks most request ids up in the journal.
+    dedup_count: usize,
     /// The idle time after which an entity leaves memory, unless that is the default.
     idle_ms: Option<u64>,
     /// The number of entities of a kind that fit in memory, unless that is the default.
     active_limit: Option<usize>,
     /// The lease of locks and barriers.
-    lease_ms: u64,
+    pub(crate) lease_ms: u64,
     /// The most by which a clock is wrong.
     pub(crate) skew_ms: u64,
     pub(crate) backup: BackupSection,
@@ -122,6 +125,8 @@ pub(crate) struct Plan {
 
 impl Plan {
     pub(crate) fn draw(preset: Preset, rng: &mut Rng) -> Self {
+        // Draws from this generator do not shift the others.
+        let mut derived = rng.clone().fork();
         let mut backup = BackupSection::default();
         backup.interval_ms = [100, 200, 400][rng.index(3)];
         backup.full_interval_ms = [0, 200, 500, 1_000][rng.index(4)];
@@ -145,6 +150,8 @@ impl Plan {
             segment_bytes: 16 << (10 + rng.below(3)),
             entity_keys: rng.chance(0.3),
             snapshot_every: 2 + rng.below(5),
+            keep_snapshots: [1, 1, 2, 3][derived.index(4)],
+            dedup_count: [2, EntitySettings::default().dedup_count][derived.index(2)],
             idle_ms: rng.chance(0.2).then(|| 20 + rng.below(500)),
             active_limit: rng.chance(0.1).then(|| 1 + rng.index(2)),
             lease_ms: 300 + rng.below(1_700),
@@ -220,7 +227,8 @@ impl Plan {
         if let Some(limit) = self.active_limit {
             settings = settings.active_limit(limit);
         }
-        settings.snapshot_every(self.snapshot_every).keep_snapshots(1).delete_events(true)
+        let settings = settings.snapshot_every(self.snapshot_every).dedup_count(self.dedup_count);
+        settings.keep_snapshots(self.keep_snapshots).delete_events(true)
     }
 
     pub(crate) fn session(&self) -> SessionOptions {

@@ -21,7 +21,7 @@ bugs! {
         /// Lock leases are measured by the wall clock.
         LeaseByWallClock = "lease-by-wall-clock", plants node::LeaseByWallClock;
         /// A new owner treats holders with unknown leases as dead.
-        LeaseNotGivenAnew = "lease-not-given-anew", plants node::LeaseNotGivenAnew;
+        LeaseNotRestarted = "lease-not-restarted", plants node::LeaseNotGivenAnew;
         /// A lock acquired for a caller that has cancelled is not released.
         AcquireNotUndone = "acquire-not-undone", plants node::AcquireNotUndone;
         /// A transaction coordinator forgets one of its participants.
@@ -93,14 +93,14 @@ impl PlantedInCluster {
         match self {
             AckBeforeFsync => (&[], &[CrashAtAck], &[]),
             PromiseForgotten => (&[Singletons], &[LeaderAlone], &[]),
-            // The old owner must hear of the election late, on an otherwise fast network.
+            // The old owner must learn about the election late, on an otherwise fast network.
             HandOverUnstopped => {
                 (&[Singletons], &[HandOver, Congestion, SlowLink], &["instant_network"])
             }
             HostedEarly | StopForgotten | WorkerGoesOn => {
                 (&[Singletons], &[LeaderAlone, Break], &[])
             }
-            LockUnfenced | LeaseNotGivenAnew => (&[Locks], &[HandOver], &[]),
+            LockUnfenced | LeaseNotRestarted => (&[Locks], &[HandOver], &[]),
             LeaseByWallClock => (&[Locks], &[Skew], &[]),
             AcquireNotUndone => (&[Locks], &[Congestion], &[]),
             CoordinatorForgets => (&[Transactions], &[Break], &[]),
@@ -114,7 +114,8 @@ impl PlantedInCluster {
             BufferDropped => (&[Clients], &[HandOver, Restart], &[]),
             ScheduleUnrecorded => (&[Schedules], &[HandOver, Crash], &[]),
             LeaderGoesOn | LeaderAskedAgain => (&[Leader], &[Break, HandOver], &[]),
-            PartyCountedTwice => (&[Barriers], &[Break], &["long_waits"]),
+            // Other faults leave outcomes unknown, each of which can explain a missing party.
+            PartyCountedTwice => (&[Barriers], &[], &["long_waits", "lost_replies"]),
             StaleView => (&[Maintenance], &[], &["rehearsal"]),
             PauseForgotten => (&[Maintenance, Clients], &[], &["rebalancing_paused", "balancing"]),
             FormsWithAnyNodes => (&[Bootstrap], &[], &["divided_from_the_start"]),

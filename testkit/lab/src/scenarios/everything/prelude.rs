@@ -2,7 +2,6 @@
 
 pub(crate) use duractor::config::Config;
 
-#[allow(unused_imports)]
 pub(crate) use super::{
     entities::{self, Entry},
     history::{Bounds, Contents, Write},

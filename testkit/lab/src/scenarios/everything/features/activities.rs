@@ -13,15 +13,7 @@ impl Feature for Activities {
 
     fn work<'a>(&'a self, swarm: &'a Swarm, mut rng: Rng) -> Step<'a> {
         let speeches = speeches::speak_and_listen(swarm, rng.fork());
-        let calls = async move {
-            let mut client = Client::new(swarm, rng);
-            while client.pause(1).await {
-                let from = client.diary(None);
-                let from = if entities::can_send(from) { from } else { from - 1 };
-                client.add(from, Entry::Called).await;
-            }
-            Ok(())
-        };
+        let calls = Client::new(swarm, rng).start_work(1, Entry::Called);
         Box::pin(async { futures_util::try_join!(calls, speeches).map(drop) })
     }
 

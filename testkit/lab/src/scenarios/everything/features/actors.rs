@@ -123,12 +123,10 @@ impl Feature for Actors {
             // Each deployment has its own instances. Between loads, one can go back in time.
             let mut latest = BTreeMap::<_, Stamp>::new();
             while client.pause(1).await {
-                let diary = client.diary(None);
-                let diary = if entities::can_send(diary) { diary } else { diary - 1 };
+                let diary = entities::sender_near(client.diary(None));
                 let number = client.number();
                 let on_leader = client.rng.chance(0.5);
-                let redirected = swarm.state().redirected.clone();
-                let world = redirected.unwrap_or_else(|| swarm.primary()).number;
+                let world = swarm.destination().number;
                 let mut answer = None;
                 let ask = async |node: &Node| -> Result<(), BoxError> {
                     let fenced = dictate(node, on_leader, Some((diary, number))).await?;

@@ -38,8 +38,9 @@ impl Feature for Backups {
     }
 
     fn register(&self, world: &World, process: &Process, builder: NodeBuilder) -> NodeBuilder {
-        let has_sites = world.layout().features.contains(&Name::Sites);
-        let Some(bucket) = world.bucket().filter(|_| !has_sites) else { return builder };
+        let Some(bucket) = world.bucket().filter(|_| !world.has(Name::Sites)) else {
+            return builder;
+        };
         let location = bucket.for_tool(world.place(process.node).sim().env());
         builder.restore_if_empty(location.refuse_if_empty())
     }

@@ -4,11 +4,11 @@
 //! - A generation opens for all or breaks for all, and a later arrival gets a higher one.
 //! - After a load, a broken barrier is reported to its waiter, and all parties pass together again.
 
-use futures_util::future::{try_join, try_join_all};
+use futures_util::future::{join, try_join, try_join_all};
 
 use super::{
     super::prelude::*,
-    locks::{FREE_WITHIN, GRACE, check_error},
+    locks::{FREE_WITHIN, GRACE, check_error, session_of},
 };
 
 /// An arrival at the barrier. Its times are [numbers](Swarm::number).
@@ -32,13 +32,27 @@ pub(crate) struct Barriers {
     clients: usize,
     /// Scales the pauses between arrivals, and so the time for which the other parties wait.
     pause_factor: u64,
+    /// Whether a third of the arrivals lose their replies, so that the parties repeat them.
+    loses_replies: bool,
+}
+
+/// Breaks a node's connections while its request waits for the disks.
+async fn lose_reply(world: &World, node: NodeId) {
+    world.fault("barrier_reply_lost");
+    world.ids().into_iter().for_each(|id| world.place(id).sim().stall(Duration::from_millis(20)));
+    wait(10).await;
+    for peer in world.ids().into_iter().filter(|id| *id != node) {
+        world.machines().net.break_session(node, peer);
+    }
 }
 
 impl Barriers {
     pub(crate) fn new(run: &Run, rng: &mut Rng) -> Self {
         let parties = 2 + rng.index(2);
         let pause_factor = if run.plan.chooses("long_waits", 0.5, rng) { 8 } else { 2 };
-        Self { parties, clients: parties + rng.index(2), pause_factor }
+        let chance = if run.plan.faults.contains(&Fault::Break) { 0.3 } else { 0.0 };
+        let loses_replies = run.plan.chooses("lost_replies", chance, &mut rng.clone().fork());
+        Self { parties, clients: parties + rng.index(2), pause_factor, loses_replies }
     }
 
     /// Waits at the barrier of the last load, in a session of its own or in the node's.
@@ -51,14 +65,18 @@ impl Barriers {
         let (run, world, at) = (&swarm.run, swarm.primary(), swarm.number());
         let name = format!("gate-{}", swarm.state().load);
         let wait = async |node: &Node| {
-            let session = match has_own_session {
-                true => node.open_session(run.plan.session()),
-                false => node.session().clone(),
-            };
+            let session = session_of(run, node, has_own_session);
             run.in_time(limit + GRACE, session.barrier(&name, self.parties as u32)?.wait(limit))
                 .await
         };
-        let result = world.run_on(world.next_node(), RECOVERY, wait).await;
+        let id = world.next_node();
+        let fault = async {
+            let can_lose = self.loses_replies && swarm.has_faults() && world.ids().len() > 1;
+            if can_lose && mix(at).is_multiple_of(3) {
+                lose_reply(&world, id).await;
+            }
+        };
+        let (result, ()) = join(world.run_on(id, RECOVERY, wait), fault).await;
         world.log_step(67, || format!("the party of {at}: {result:?}"));
         let outcome = match result {
             Ok(Ok(generation)) => Some((generation, true)),

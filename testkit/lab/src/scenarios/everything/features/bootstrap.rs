@@ -230,8 +230,8 @@ impl Forming {
         let until = Instant::now() + RECOVERY;
         while !world.is_whole() {
             if Instant::now() > until {
-                let problems = Vec::from_iter(world.clusters().map(|it| it.status().problems));
-                return violated(format!("V: the nodes did not become one cluster: {problems:?}"));
+                let problems = world.problems();
+                return violated(format!("V: the nodes did not become one cluster: {problems}"));
             }
             self.step(rng).await;
         }

@@ -82,7 +82,8 @@ impl Clients {
                 let add = entity.ask(Add(Entry::Wrote(number))).with_generated_request_id();
                 let add = swarm.run.checked(add.timeout(ASK_TIMEOUT).into_future());
                 let add = add.map(|added| added.map_err(|error| error.to_string()));
-                let is_acked = client.record(&world, Write::Entry(number), Some(diary), add).await;
+                let is_acked =
+                    client.record(&world, &[Write::Entry(number)], Some(diary), add).await;
                 swarm.run.recorder.add("writes_from_outside", u64::from(is_acked));
                 let read = swarm.run.checked(entity.ask(Read).timeout(ASK_TIMEOUT).into_future());
                 self.read(swarm, diary, read.map(Result::ok)).await?;
@@ -138,12 +139,11 @@ async fn delete_drafts(swarm: &Swarm, mut client: Client<'_>) -> Checked {
 async fn check_replicas(swarm: &Swarm, diary: usize) -> Checked {
     let expected = swarm.contents().diaries.swap_remove(diary).unwrap_or_default();
     let compare = async |node: &Node| -> Result<(), BoxError> {
-        let entity = node.entity::<Kept>(&diary.to_string())?;
-        if !node.journal().has_replica(node.journal().shard_map().of(entity.id())) {
+        let id = entities::id_of(diary);
+        if !node.journal().has_replica(node.journal().shard_map().of(&id)) {
             return Ok(());
         }
-        let events = entity.history(Seq(1), u64::MAX).await?;
-        match Vec::from_iter(events.into_iter().map(|it| it.event.entry)) {
+        match entities::undeleted::<0>(node, &id).await? {
             found if found == expected => Ok(()),
             found => Err(format!("C: diary {diary} has {found:?}, not {expected:?}").into()),
         }

@@ -21,9 +21,8 @@ impl Feature for Deliveries {
         let deliveries = async move {
             let mut client = Client::new(swarm, rng);
             while client.pause(1).await {
-                let from = client.diary(None);
+                let from = entities::sender_near(client.diary(None));
                 let to = client.diary(Some(from));
-                let from = if entities::can_send(from) { from } else { from - 1 };
                 client.add(from, |write| Entry::Sent { write, from, to }).await;
             }
             Ok(())

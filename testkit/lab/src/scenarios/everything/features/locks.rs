@@ -1,4 +1,5 @@
-//! Clients that hold locks and semaphores, sometimes two at once, and sometimes give up.
+//! Clients that hold locks and semaphores, sometimes two at once. Some give up, and some are
+//! frozen for longer than their lease.
 //!
 //! - No token is granted twice, and a later holder gets a higher one.
 //! - The sessions that consider themselves holders never exceed the permits, and none of them has
@@ -21,7 +22,7 @@ const PERMITS: u32 = 3;
 pub(super) const GRACE: Duration = Duration::from_secs(6);
 /// The timeout for a second lock. It outlasts all faults, so only a deadlock reaches it.
 const NESTED_TIMEOUT: Duration = Duration::from_secs(40);
-/// Invariant V: the time limit for all to be free. Leases begin anew when a shard's owner changes.
+/// Invariant V: the time limit for all to be free. Leases restart when a shard's owner changes.
 pub(super) const FREE_WITHIN: Duration = Duration::from_secs(20);
 
 /// A lock if it has one permit, and otherwise a semaphore.
@@ -69,6 +70,26 @@ pub(super) fn check_error(run: &Run, error: &CoordinationError) -> Checked {
         _ => return violated(format!("S: a lock or a barrier failed unexpectedly: {error}")),
     }
     Ok(())
+}
+
+/// Returns a new session, or the node's.
+pub(super) fn session_of(run: &Run, node: &Node, is_new: bool) -> Session {
+    if is_new { node.open_session(run.plan.session()) } else { node.session().clone() }
+}
+
+/// Lets a holder work for a while. It cannot continue while its process is frozen.
+async fn hold(swarm: &Swarm, (world, id): (&Arc<World>, NodeId), rng: &mut Rng) {
+    let (run, mut derived, ms) = (&swarm.run, rng.clone().fork(), downtime_ms(rng) / 2);
+    let work = async |_: &Node| {
+        let can_freeze = swarm.has_faults() && world.ids().len() > 1;
+        if can_freeze && run.injects(Fault::Freeze, 0.02, &mut derived) {
+            world.freeze(id, run.plan.lease_ms + downtime_ms(&mut derived));
+            world.count("holders_frozen");
+        }
+        wait(ms).await;
+    };
+    // If the process ends, so does the holder.
+    let _ = world.run_on(id, RECOVERY, work).await;
 }
 
 impl Locks {
@@ -128,15 +149,18 @@ impl Locks {
     }
 
     /// Acquires a lock or a semaphore, holds it, and then releases or drops it.
-    async fn use_once(&self, swarm: &Swarm, node: &Node, rng: &mut Rng) -> Checked {
+    async fn use_once(
+        &self,
+        swarm: &Swarm,
+        place: (&Arc<World>, NodeId),
+        node: &Node,
+        rng: &mut Rng,
+    ) -> Checked {
         let run = &swarm.run;
         let lock =
             Lock { number: rng.index(LOCKS), permits: if rng.chance(0.8) { 1 } else { PERMITS } };
         let has_own_session = rng.chance(0.6);
-        let session = match has_own_session {
-            true => node.open_session(run.plan.session()),
-            false => node.session().clone(),
-        };
+        let session = session_of(run, node, has_own_session);
         let (permits, limit) = (1 + rng.below(lock.permits.into()) as u32, rng.below(1_500));
         let (asked, limit) = (swarm.number(), Duration::from_millis(limit));
         // Whatever is acquired for a client that has given up must be released.
@@ -154,7 +178,7 @@ impl Locks {
             self.acquire_other(run, &session, (lock, guard.token())).await?;
         }
         for _ in (0..rng.below(6)).take_while(|_| !swarm.is_ending()) {
-            wait(downtime_ms(rng) / 2).await;
+            hold(swarm, place, rng).await;
             self.check_holders(lock)?;
         }
         if let Some(guard) = Arc::into_inner(guard).filter(|_| rng.chance(0.6)) {
@@ -173,7 +197,8 @@ impl Feature for Locks {
             while client.pause(2).await {
                 let (world, rng) = (swarm.primary(), &mut client.rng);
                 let id = world.any_node(rng);
-                let use_once = async |node: &Node| self.use_once(swarm, node, rng).await;
+                let use_once =
+                    async |node: &Node| self.use_once(swarm, (&world, id), node, rng).await;
                 world.run_on(id, 2 * RECOVERY, use_once).await.unwrap_or(Ok(()))?;
             }
             Checked::Ok(())

@@ -57,8 +57,8 @@ impl Feature for Nodes {
         vec![
             mistake("disk_full", has_replicas, fill_disk(swarm, rng.clone())),
             mistake("old_replica", has_replicas, put_back_replica(swarm, rng.clone())),
-            mistake("old_directory", world.is_standalone(), put_back_directory(swarm, rng.clone())),
-            mistake("snapshots_removed", world.is_standalone(), remove_snapshots(swarm, rng)),
+            mistake("old_directory", world.is_standalone(), put_back_directory(swarm, rng)),
+            mistake("snapshots_removed", world.is_standalone(), remove_snapshots(swarm)),
         ]
     }
 
@@ -276,7 +276,7 @@ async fn put_back_directory(swarm: &Swarm, mut rng: Rng) -> Checked {
 }
 
 /// A node whose snapshots replace deleted events must not start without them.
-async fn remove_snapshots(swarm: &Swarm, _: Rng) -> Checked {
+async fn remove_snapshots(swarm: &Swarm) -> Checked {
     let world = swarm.primary();
     world.halt();
     let sim = world.place(FIRST).sim();

@@ -97,8 +97,11 @@ impl Postgres {
 }
 
 fn lineage_of(world: &World) -> Option<u64> {
-    let mut nodes = world.ids().into_iter().filter_map(|id| Some(world.process(id)?.1));
-    nodes.find(|node| node.knows_lineage()).map(|node| node.lineage().number())
+    world
+        .running()
+        .into_iter()
+        .find(|node| node.knows_lineage())
+        .map(|node| node.lineage().number())
 }
 
 /// Returns whether a failover may have begun a lineage, because no node saw it.

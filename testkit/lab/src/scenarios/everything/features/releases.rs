@@ -172,8 +172,7 @@ impl Feature for Releases {
             };
             // A fault can have prevented a restart.
             if world.ids().into_iter().any(is_old) {
-                world.halt();
-                world.resume().await?;
+                world.reboot().await?;
             }
             for key in 0..KEYS {
                 let meter =
@@ -191,7 +190,7 @@ impl Feature for Releases {
                 };
                 world.retry("the state of a corrected `apply`", tally).await?;
             }
-            swarm.run.acted(Name::Releases, swarm.contents().having(|_| true));
+            swarm.run.acted(Name::Releases, swarm.contents().written());
             Ok(())
         })
     }

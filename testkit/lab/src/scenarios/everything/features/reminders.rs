@@ -8,10 +8,8 @@
 
 use duractor::{Outcome, testing::is_active};
 
-use super::super::{entities::ASK_TIMEOUT, prelude::*};
+use super::super::{entities::ASK_TIMEOUT, prelude::*, swarm::DELIVERED_WITHIN};
 
-/// Invariant V: the time limit for work that is due.
-const DONE_WITHIN: Duration = Duration::from_secs(30);
 /// An alarm that is due later than this was set by a clock that was far ahead.
 const SOON: Duration = Duration::from_secs(15);
 
@@ -148,27 +146,24 @@ impl Feature for Reminders {
         let (alarms, sentries) = (self.alarms.lock().clone(), self.sentries.lock().clone());
         Box::pin(async move {
             let (world, has_forked) = (swarm.primary(), swarm.has_forked());
+            let (began, now) = (Instant::now(), swarm.run.now());
+            let left = || DELIVERED_WITHIN.saturating_sub(began.elapsed());
             for (key, is_acked) in alarms {
                 let is_done = async || {
                     let events = world.ask(async |node| events(node, &key).await).await?;
-                    check_alarm(&events, is_acked && !has_forked, swarm.run.now())
+                    check_alarm(&events, is_acked && !has_forked, now)
                 };
-                world.within(DONE_WITHIN, &format!("alarm {key}"), is_done).await??;
+                world.within(left(), &format!("alarm {key}"), is_done).await??;
                 swarm.run.recorder.count("alarms");
                 swarm.acted_on_all(Name::Reminders);
             }
             for key in sentries.iter().filter(|_| !has_forked) {
                 let runs = |node: &Node| node.entity::<Sentry>(key).is_ok_and(|it| is_active(&it));
                 let is_running = async || {
-                    let mut nodes = world.ids().into_iter().filter_map(|id| world.process(id));
-                    nodes
-                        .any(|(_, node)| runs(&node))
-                        .then_some(())
-                        .ok_or("it is not in memory".into())
+                    let is_running = world.running().iter().any(|node| runs(node));
+                    is_running.then_some(()).ok_or("it is not in memory".into())
                 };
-                world
-                    .within(DONE_WITHIN, &format!("the remembered sentry {key}"), is_running)
-                    .await?;
+                world.within(left(), &format!("the remembered sentry {key}"), is_running).await?;
             }
             Ok(())
         })

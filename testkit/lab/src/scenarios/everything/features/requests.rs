@@ -244,8 +244,7 @@ async fn retry_late(swarm: &Swarm, rng: &mut Rng) -> Checked {
         set_skew(0);
     }
     if rng.chance(0.3) {
-        world.halt();
-        world.resume().await?;
+        world.reboot().await?;
     }
     repeat().await?;
     if steps && world.bucket().is_some() {

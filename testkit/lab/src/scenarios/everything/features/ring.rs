@@ -2,7 +2,7 @@
 //!
 //! Callers may be rejected, but every hop of every accepted command takes effect exactly once.
 
-use super::super::{entities::ASK_TIMEOUT, prelude::*};
+use super::super::{entities::ASK_TIMEOUT, prelude::*, swarm::DELIVERED_WITHIN};
 
 /// The number of times that a command is passed on.
 const HOPS: u32 = 2;
@@ -54,7 +54,8 @@ impl Ring {
     pub(super) fn draw(run: &Run, rng: &mut Rng) -> Option<Self> {
         let (size, fan_out) = (1 + rng.index(3), 1 + rng.index(2));
         let settings = EntitySettings::default().outbox(fan_out + rng.index(3));
-        let settings = settings.mailbox(1 + rng.index(6));
+        // Deliveries must take effect once without the deduplication of requests.
+        let settings = settings.mailbox(1 + rng.index(6)).dedup_count(0);
         let ring = Self { size, fan_out, settings, acked: Arc::default() };
         run.plan.chooses("ring", 0.25, rng).then_some(ring)
     }
@@ -97,6 +98,7 @@ impl Ring {
                 None => Ok(()),
             }
         };
-        swarm.retry("the ring", are_done).await
+        let world = swarm.primary();
+        world.within(DELIVERED_WITHIN, "the ring", async || world.ask(&are_done).await).await
     }
 }

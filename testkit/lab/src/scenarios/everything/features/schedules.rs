@@ -95,7 +95,7 @@ impl Schedules {
         if has_succeeded { Ok(()) } else { Err("an injected failure".into()) }
     }
 
-    /// Fails unless the last occurrence has ended for good, after `healed` if it can be that late.
+    /// Fails unless the last occurrence has its final outcome, and is after `healed` if it can be.
     async fn is_done(&self, world: &World, name: &str, healed: u64) -> Result<(), String> {
         let Runs { last, outcome, .. } = self.with_runs(name, world.era(), |runs| runs.clone());
         let is_far_ahead = world.run.ahead_ms.load(Relaxed) > FAR_AHEAD_MS;

@@ -6,11 +6,7 @@
 
 use duractor::cluster::Phase;
 use duractor_backup::{TierLocation, store::MemoryStore};
-use duractor_journal::{
-    ReplayRange,
-    tier::{GRACE, RENEWAL, TierStatus, TierStore},
-};
-use futures_util::TryStreamExt;
+use duractor_journal::tier::{GRACE, RENEWAL, TierStatus, TierStore};
 
 use super::super::prelude::*;
 use crate::scenarios::threads::block_on;
@@ -91,8 +87,7 @@ impl Tier {
         sleep(RENEWAL + 2 * GRACE).await;
         copy.finish().await;
         // A restart empties the original's cache.
-        world.halt();
-        world.resume().await?;
+        world.reboot().await?;
         read_all(&world).await.map(drop)
     }
 
@@ -100,8 +95,7 @@ impl Tier {
     async fn lose_mirror(&self, swarm: &Swarm, mut rng: Rng) -> Checked {
         let world = swarm.primary();
         self.store.disconnect(&[rng.index(2)]);
-        world.halt();
-        world.resume().await?;
+        world.reboot().await?;
         read_all(&world).await?;
         swarm.write(&[0, 1], &mut rng).await?;
         self.store.disconnect(&[]);

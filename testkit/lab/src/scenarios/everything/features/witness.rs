@@ -170,6 +170,11 @@ impl Feature for Witness {
         ]
     }
 
+    /// A node that loses its peer waits before it claims, and then until the peer's seat expires.
+    fn added_outage_ms(&self, config: &Config) -> u64 {
+        config.witness.takeover_ms + self.notice_ms()
+    }
+
     fn check<'a>(&'a self, swarm: &'a Swarm, _: Rng) -> Step<'a> {
         Box::pin(async move {
             until_protected(&swarm.primary()).await?;
@@ -258,7 +263,7 @@ impl Witness {
             }
             wait(1).await;
         }
-        violated(format!("V: no node continues alone: {}", problems(world)))
+        violated(format!("V: no node continues alone: {}", world.problems()))
     }
 
     /// Takes the witness back to when both nodes had a seat as soon as one is alone. That node cannot
@@ -416,11 +421,6 @@ fn statuses(world: &World) -> impl Iterator<Item = WitnessStatus> {
     world.clusters().filter_map(|cluster| cluster.status().witness)
 }
 
-fn problems(world: &World) -> String {
-    let all = world.clusters().map(|cluster| cluster.status());
-    format!("{:?}", all.map(|it| (it.me, it.witness, it.problems)).collect::<Vec<_>>())
-}
-
 async fn until_protected(world: &World) -> Checked {
     let is_protected = |cluster: &Cluster| {
         let status = cluster.status();
@@ -428,7 +428,7 @@ async fn until_protected(world: &World) -> Checked {
     };
     let attempt = async || match world.clusters().filter(is_protected).count() {
         2 => Ok(()),
-        _ => Err(problems(world)),
+        _ => Err(world.problems()),
     };
     world.eventually("the witness to protect both nodes", attempt).await
 }
@@ -443,13 +443,13 @@ async fn until_alone(world: &World) -> Checked {
             && status.witness.is_some_and(|it| it.single_copy && !it.protected)
     };
     let attempt =
-        async || world.clusters().any(is_alone).then_some(()).ok_or_else(|| problems(world));
+        async || world.clusters().any(is_alone).then_some(()).ok_or_else(|| world.problems());
     world.eventually("a node to continue alone", attempt).await
 }
 
 async fn expect_expiry(world: &World, when: &str) -> Checked {
     expect_no_writes(world, when).await?;
-    match problems(world) {
+    match world.problems() {
         all if all.contains("witness.max_gap_ms") => Ok(()),
         all => violated(format!("S: no node reports its expired seat: {all}")),
     }

@@ -17,15 +17,7 @@ pub(crate) struct Workflows;
 
 impl Feature for Workflows {
     fn work<'a>(&'a self, swarm: &'a Swarm, rng: Rng) -> Step<'a> {
-        Box::pin(async move {
-            let mut client = Client::new(swarm, rng);
-            while client.pause(3).await {
-                let from = client.diary(None);
-                let from = if entities::can_send(from) { from } else { from - 1 };
-                client.add(from, Entry::Started).await;
-            }
-            Ok(())
-        })
+        Box::pin(Client::new(swarm, rng).start_work(3, Entry::Started))
     }
 
     fn check<'a>(&'a self, swarm: &'a Swarm, _: Rng) -> Step<'a> {

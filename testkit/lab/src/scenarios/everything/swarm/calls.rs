@@ -114,15 +114,16 @@ impl World {
         self.processes().iter().any(|it| it.is_stopping())
     }
 
+    /// Describes what the status of each node reports.
+    pub(crate) fn problems(&self) -> String {
+        let all = self.clusters().map(|cluster| cluster.status());
+        format!("{:?}", all.map(|it| (it.me, it.witness, it.problems)).collect::<Vec<_>>())
+    }
+
     pub(crate) async fn until_whole(&self) -> Checked {
-        let problems = || {
-            let problems =
-                self.clusters().map(|cluster| (cluster.me().node, cluster.status().problems));
-            format!("{:?}", problems.collect::<BTreeMap<_, _>>())
-        };
         // A node that is shutting down still has its replicas.
         let is_whole = || self.is_whole() && !self.is_any_stopping();
-        let is_whole = async || is_whole().then_some(()).ok_or_else(problems);
+        let is_whole = async || is_whole().then_some(()).ok_or_else(|| self.problems());
         self.eventually("all nodes and replicas", is_whole).await
     }
 }

@@ -62,34 +62,31 @@ impl<'a> Client<'a> {
         diary: Option<usize>,
         call: impl AsyncFnOnce(&Node) -> Result<(), E>,
     ) -> bool {
-        let redirected = self.swarm.state().redirected.clone();
-        let world = redirected.unwrap_or_else(|| self.swarm.primary());
+        let world = self.swarm.destination();
         let node = world.any_node(&mut self.rng);
-        self.record(&world, write, diary, world.ask_on(node, call)).await
+        self.record(&world, &[write], diary, world.ask_on(node, call)).await
     }
 
-    /// Awaits an attempt of a write to a deployment, and returns whether it was acknowledged.
+    /// Awaits an attempt of one command's writes, and returns whether it was acknowledged.
     pub(crate) async fn record(
         &self,
         world: &Arc<World>,
-        write: Write,
+        writes: &[Write],
         diary: Option<usize>,
         attempt: impl Future<Output = Result<(), String>>,
     ) -> bool {
         let (swarm, run) = (self.swarm, &self.swarm.run);
         let request = Request { diary, began: run.now(), acked: None };
-        let request = *swarm.state().present.writes.entry(write).or_insert(request);
+        let begin = |write: &Write| *swarm.state().present.writes.entry(*write).or_insert(request);
+        let requests: Vec<_> = writes.iter().map(begin).collect();
         *swarm.state().attempts.entry(world.number).or_default() += 1;
         let outcome = attempt.await;
         *swarm.state().attempts.entry(world.number).or_default() -= 1;
-        let text = || format!("{write:?} to {diary:?}: {outcome:?}");
+        let text = || format!("{writes:?} to {diary:?}: {outcome:?}");
         world.log_step(u64::from(outcome.is_ok()), text);
         if outcome.is_ok() {
-            swarm
-                .state()
-                .present
-                .writes
-                .insert(write, Request { acked: Some(run.now()), ..request });
+            let acked = requests.into_iter().map(|it| Request { acked: Some(run.now()), ..it });
+            swarm.state().present.writes.extend(writes.iter().copied().zip(acked));
             run.recorder.update(|report| report.acked += 1);
             world.acknowledged();
         } else {
@@ -147,6 +144,15 @@ impl<'a> Client<'a> {
         while self.pause(1).await {
             let diary = self.diary(None);
             self.add(diary, Entry::Wrote).await;
+        }
+        Ok(())
+    }
+
+    /// Adds entries that start other work until the load ends. `factor` scales the pauses.
+    pub(crate) async fn start_work(mut self, factor: u64, entry: fn(u64) -> Entry) -> Checked {
+        while self.pause(factor).await {
+            let diary = entities::sender_near(self.diary(None));
+            self.add(diary, entry).await;
         }
         Ok(())
     }

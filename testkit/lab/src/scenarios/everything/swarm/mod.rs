@@ -25,6 +25,10 @@ use crate::scenarios::prelude::*;
 pub(crate) const FIRST: NodeId = NodeId(1);
 /// Invariant V: the time limit for entities and the leader to reply once all faults are healed.
 pub(crate) const AVAILABLE_WITHIN: Duration = Duration::from_secs(10);
+/// Invariant V: the time limit for transactions to be resolved once the cluster is whole again.
+const RESOLVED_WITHIN: Duration = Duration::from_secs(15);
+/// Invariant V: the time limit for deliveries and reminders once the cluster is whole again.
+pub(crate) const DELIVERED_WITHIN: Duration = Duration::from_secs(30);
 /// The interval at which faults are drawn.
 const STEP: Duration = Duration::from_millis(25);
 
@@ -118,6 +122,12 @@ pub(crate) trait Feature: Send + Sync {
     }
 
     // ----- invariant
+
+    /// Returns how much longer than [`AVAILABLE_WITHIN`] the feature's timeouts can keep the shards
+    /// from serving.
+    fn added_outage_ms(&self, config: &Config) -> u64 {
+        0
+    }
 
     /// Checks the feature's invariant after each load, and [records](Run::acted) the entities on
     /// which it has acted.
@@ -304,6 +314,12 @@ impl Swarm {
         state.worlds[state.primary].clone()
     }
 
+    /// Returns the deployment to which the clients send their writes.
+    pub(crate) fn destination(&self) -> Arc<World> {
+        let redirected = self.state().redirected.clone();
+        redirected.unwrap_or_else(|| self.primary())
+    }
+
     /// Repeats a call on the nodes of whichever deployment is the primary, until it succeeds.
     pub(crate) async fn retry<T, E: ToString>(
         &self,
@@ -354,16 +370,32 @@ impl Swarm {
 
     /// Invariant V: soon after the faults are healed, all shards reply through every node.
     pub(crate) async fn check_available(&self) -> Checked {
-        // A site waits for its peers, and a node beside a witness for the other's seat.
-        let must_wait = self.has(Name::Sites) || self.has(Name::Witness);
-        if must_wait {
-            return Ok(());
-        }
         // A shutdown has limits of its own, which it reaches if the other nodes are stopping too.
         let world = self.primary();
         let have_ended = async || (!world.is_any_stopping()).then_some(()).ok_or("pending".into());
         world.eventually("the shutdowns", have_ended).await?;
-        world.retry_on_all(AVAILABLE_WITHIN, "the shards", entities::probe).await
+        let config = world.tool_config()?;
+        let added_ms: u64 = self.features.iter().map(|(_, it)| it.added_outage_ms(&config)).sum();
+        let time_limit = AVAILABLE_WITHIN + Duration::from_millis(added_ms);
+        world.retry_on_all(time_limit, "the shards", entities::probe).await
+    }
+
+    /// Invariant V: soon after the primary is whole again, no transaction locks an entity, and
+    /// every delivery is applied.
+    pub(crate) async fn check_drained(&self) -> Checked {
+        let (world, began) = (self.primary(), Instant::now());
+        let read = async |node: &Node| Contents::read(node, self.diaries()).await;
+        world.within(RESOLVED_WITHIN, "the transactions", async || world.ask(&read).await).await?;
+        let are_applied = async || -> Result<Checked, String> {
+            let unfinished = world.ask(&read).await?.unfinished();
+            let is_delivery = |entry: &&Entry| matches!(entry, Entry::Sent { .. });
+            match unfinished.iter().flatten().find(is_delivery).copied() {
+                Some(entry) => Err(format!("{entry:?} is pending")),
+                None => Ok(unfinished.map(drop)),
+            }
+        };
+        let left = DELIVERED_WITHIN.saturating_sub(began.elapsed());
+        world.within(left, "the deliveries", are_applied).await?
     }
 
     /// Reads a deployment's entities.
@@ -378,21 +410,21 @@ impl Swarm {
         }
     }
 
-    /// Reads a deployment's entities once every delivery and record has been applied.
+    /// Reads a deployment's entities once every delivery, answer and record has been applied.
     pub(crate) async fn settled(&self, world: &World) -> Checked<Contents> {
         let attempt = async || {
             let read = self.read(world).await;
             let pending = |contents: &Contents| -> Checked<_> {
-                let record = contents.unconsumed(&self.state().records)?;
+                let record = contents.unconsumed(&self.state().records)?.map(Entry::Consumed);
                 let reads_records = world.has(Name::Brokers) && !world.layout().is_scratch;
-                Ok(contents.undelivered()?.or(record.filter(|_| reads_records)))
+                Ok(contents.unfinished()?.pop().or(record.filter(|_| reads_records)))
             };
             match read.and_then(|contents| Ok((pending(&contents)?, contents))) {
-                Ok((Some(write), _)) => Err(format!("delivery or record {write} was not applied")),
+                Ok((Some(entry), _)) => Err(format!("{entry:?} is pending")),
                 checked => Ok(checked.map(|(_, contents)| contents)),
             }
         };
-        world.eventually("the deliveries", attempt).await?
+        world.eventually("the pending work", attempt).await?
     }
 
     /// Checks that the primary has every acknowledged write, and remembers its states.

@@ -139,6 +139,11 @@ impl World {
         Ok(config)
     }
 
+    /// Returns the nodes that can accept commands.
+    pub(crate) fn running(&self) -> Vec<Arc<Node>> {
+        self.ids().into_iter().filter_map(|id| Some(self.process(id)?.1)).collect()
+    }
+
     pub(crate) fn leader(&self) -> Option<Arc<Process>> {
         let nodes = self.ids().into_iter().filter_map(|id| self.process(id));
         nodes.filter(|(_, node)| node.leader().is_leader()).map(|(process, _)| process).next()
@@ -204,6 +209,12 @@ impl World {
         self.is_held.store(false, Relaxed);
         self.ids().into_iter().for_each(|id| self.start(id, false));
         self.until_whole().await
+    }
+
+    /// Kills all nodes, and [resumes](Self::resume) them.
+    pub(crate) async fn reboot(self: &Arc<Self>) -> Checked {
+        self.halt();
+        self.resume().await
     }
 
     /// Starts a halted standalone node that may refuse to. Returns its error if it does.

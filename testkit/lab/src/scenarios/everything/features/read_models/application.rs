@@ -172,16 +172,27 @@ impl ReadModels {
     }
 
     /// Compares a model in the primary's database with the present history.
-    fn compare(&self, swarm: &Swarm, model: Model, may_lack_deleted: bool) -> Result<(), BoxError> {
-        let (site, sites) = (swarm.primary().layout().site, self.database.sites.lock());
-        let table = sites.get(&site).and_then(|it| it.shown(model)).ok_or("there is no table")?;
+    async fn compare(
+        &self,
+        swarm: &Swarm,
+        node: &Node,
+        model: Model,
+        may_lack_deleted: bool,
+    ) -> Result<(), BoxError> {
+        let site = swarm.primary().layout().site;
+        let row =
+            |id: &EntityId| Some(self.database.sites.lock().get(&site)?.shown(model)?.row(id));
         let rows = self.expected(swarm, model).into_iter();
         let rows = rows.map(|(diary, it)| (entities::id_of(diary), entities::kind_of(diary), it));
         let draft = (EntityId::new("draft", "draft")?, 3, swarm.contents().draft);
         for (id, kind, mut expected) in rows.chain((model == Model::Entries).then_some(draft)) {
-            let found = table.row(&id);
-            if may_lack_deleted && matches!(kind, 1 | 3) {
-                expected.retain(|entry| found.contains(entry));
+            let found = row(&id).ok_or("there is no table")?;
+            if may_lack_deleted && matches!(kind, 1 | 3) && found != expected {
+                let undeleted = match kind {
+                    1 => entities::undeleted::<1>(node, &id).await?,
+                    _ => entities::undeleted::<3>(node, &id).await?,
+                };
+                expected.retain(|entry| found.contains(entry) || undeleted.contains(entry));
             }
             if found != expected {
                 return Err(format!("{model:?} has {found:?} for {id}, not {expected:?}").into());
@@ -202,7 +213,8 @@ impl ReadModels {
                 let is_rebuilt =
                     !is_original || swarm.has(Name::Sites) || self.rebuilt.lock().contains(&model);
                 if model != Model::Local {
-                    self.compare(swarm, model, is_rebuilt && (is_incomplete || self.has_overlaps))?;
+                    let may_lack_deleted = is_rebuilt && (is_incomplete || self.has_overlaps);
+                    self.compare(swarm, node, model, may_lack_deleted).await?;
                 }
                 Ok(is_original)
             };
@@ -266,8 +278,7 @@ impl ReadModels {
         let newest = self.newest();
         *self.versions.lock() = newest..=newest;
         for world in swarm.worlds() {
-            world.halt();
-            world.resume().await?;
+            world.reboot().await?;
         }
         Ok(())
     }

@@ -16,20 +16,24 @@ const WAIT_TIMEOUT: Duration = Duration::from_millis(600);
 const TAKEOVER_MS: u64 = 3_000;
 
 impl ReadModels {
-    /// Writes, waits for the write's token on any node, and checks that readers then see it.
+    /// Writes up to three events at once, waits for their token on any node, and checks that
+    /// readers then see the last.
     pub(super) async fn read_own_writes(&self, swarm: &Swarm, mut client: Client<'_>) -> Checked {
         // The writes that were awaited in each process's embedded read model.
         let mut local = BTreeMap::<_, Vec<_>>::new();
         while client.pause(1).await {
-            let (world, diary, number) = (swarm.primary(), client.diary(None), client.number());
+            let (world, diary) = (swarm.primary(), client.diary(None));
+            let count = [1, 1, 2, 3][client.rng.clone().fork().index(4)];
+            let numbers: Vec<_> = (0..count).map(|_: usize| client.number()).collect();
+            let writes: Vec<_> = numbers.iter().copied().map(Write::Entry).collect();
+            let number = numbers[count - 1];
             let (entry, began, mut token) = (Entry::Wrote(number), Instant::now(), String::new());
             let add = async |node: &Node| {
-                entities::add_with_token(node, diary, entry).await.map(|it| token = it.to_string())
+                let all = numbers.iter().copied().map(Entry::Wrote).collect();
+                entities::add_with_token(node, diary, all).await.map(|it| token = it.to_string())
             };
             let id = world.any_node(&mut client.rng);
-            let is_acked = client
-                .record(&world, Write::Entry(number), Some(diary), world.ask_on(id, add))
-                .await;
+            let is_acked = client.record(&world, &writes, Some(diary), world.ask_on(id, add)).await;
             let model = self.models[client.rng.index(self.models.len())];
             // A rebuild may miss deleted events, and an erasure removes the row.
             let must_stay =

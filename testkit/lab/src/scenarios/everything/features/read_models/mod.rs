@@ -2,7 +2,7 @@
 //! node. An operator pauses, resets and upgrades them, and retries and discards poison events.
 //!
 //! - A read model has exactly the present history's entries, in order, without the discarded ones.
-//!   One that was rebuilt may lack deleted events, if its status says so.
+//!   One that was rebuilt may lack deleted events, and no others, if its status says so.
 //! - Each entry is live at least once, unless it was discarded.
 //! - After `wait_for`, readers see the write, also across a takeover, until a reset.
 //! - After a load, the newest versions are active and have no lag, errors or dead letters.
@@ -71,16 +71,15 @@ impl ReadModels {
         };
         let first = async |node: &Node| read(node, EventCursor::default()).await;
         let (_, _, cursor) = world.retry("a query", first).await?;
-        let writes = 3 * swarm.run.plan.snapshot_every as usize;
+        let plan = &swarm.run.plan;
+        let writes = (2 + plan.keep_snapshots) * plan.snapshot_every as usize;
         self.rebuilt.lock().extend(&self.models);
         world.layout().features.remove(&Name::ReadModels);
-        world.halt();
-        world.resume().await?;
+        world.reboot().await?;
         swarm.write(&vec![diary; writes], &mut rng).await?;
         wait(500).await;
         world.layout().features.insert(Name::ReadModels);
-        world.halt();
-        world.resume().await?;
+        world.reboot().await?;
         let rest = async |node: &Node| read(node, cursor.clone()).await;
         let (count, has_gap, _) = world.retry("a resumed query", rest).await?;
         sometimes!(has_gap, "gaps_reported");

@@ -239,8 +239,7 @@ impl Sites {
             return violated("S: a node started although a kind's `multi_site` has changed");
         }
         self.is_kind_changed.store(false, Relaxed);
-        world.halt();
-        world.resume().await
+        world.reboot().await
     }
 
     /// Starts a primary that neither copies its data nor can be fenced.
@@ -346,6 +345,12 @@ impl Feature for Sites {
             mistake("multi_site_changed", is_standalone, self.change_kind(swarm)),
             mistake("no_site_replication", is_standalone, self.omit_replication(swarm)),
         ]
+    }
+
+    /// A primary that has restarted waits for silent peers, and one whose switchover has failed
+    /// stays paused.
+    fn added_outage_ms(&self, config: &Config) -> u64 {
+        config.site.startup_wait_ms + config.site.max_pause_ms
     }
 
     fn check<'a>(&'a self, swarm: &'a Swarm, mut rng: Rng) -> Step<'a> {

@@ -138,8 +138,7 @@ impl Operator {
         for world in standbys(swarm) {
             if world.layout().config.remove("site.bytes_per_s").is_some_and(|it| it != "0") {
                 world.count("rate_limits_lifted");
-                world.halt();
-                world.resume().await?;
+                world.reboot().await?;
             }
         }
         Ok(())
@@ -246,7 +245,7 @@ impl Operator {
         let mut contents = Contents::default();
         for diary in 0..swarm.diaries() {
             let shard = node.journal().shard_map().of(&entities::id_of(diary));
-            let others = world.ids().into_iter().filter_map(|id| Some(world.process(id)?.1));
+            let others = world.running().into_iter();
             let mut nodes = [node.clone()].into_iter().chain(others.map(|it| Node::clone(&it)));
             let replica = nodes.find(|it| it.journal().has_replica(shard));
             let node = replica.as_ref().unwrap_or(node);
