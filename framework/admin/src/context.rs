@@ -169,7 +169,7 @@ impl Context {
 
     /// Parses a parameter's time: milliseconds since the Unix epoch, or an age such as `24h`.
     pub(crate) fn time(&self, name: &str, text: &str) -> Result<Timestamp, ApiError> {
-        let age = || u64::try_from(humantime::parse_duration(text).ok()?.as_millis()).ok();
+        let age = || u64::try_from(duractor::config::parse_duration(text).ok()?.as_millis()).ok();
         let time =
             text.parse().ok().or_else(|| Some(self.env.clock.now().0.saturating_sub(age()?)));
         let why = || format!("{name:?} must be a number, or an age such as 24h");

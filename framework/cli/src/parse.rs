@@ -5,7 +5,7 @@
 use std::{sync::LazyLock, time::Duration};
 
 use axum::http::Uri;
-use duractor::Env;
+use duractor::{Env, config};
 use duractor_admin::http::is_loopback;
 
 const MAX_EVENT_BYTES: usize = 1 << 20;
@@ -16,7 +16,7 @@ pub(crate) fn parse_time(text: &str) -> Result<u64, String> {
     let text = text.trim();
     let midnight = if text.len() == "2025-03-01".len() { "T00:00:00Z" } else { "" };
     let time = chrono::DateTime::parse_from_rfc3339(&format!("{text}{midnight}")).ok();
-    let age = || u64::try_from(humantime::parse_duration(text).ok()?.as_millis()).ok();
+    let age = || u64::try_from(config::parse_duration(text).ok()?.as_millis()).ok();
     let expected = "expected an age such as 24h, a date such as 2025-03-01, or a time with an \
                     offset such as 2025-03-01T12:00:00Z or 2025-03-01T13:00:00+01:00";
     let time = time.and_then(|time| time.timestamp_millis().try_into().ok());
@@ -54,7 +54,7 @@ pub(crate) fn base_url(at: &str, wants_tls: bool) -> Result<String, &'static str
 /// Parses a positive duration with a unit. The limit keeps deadlines from overflowing.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     const MAX: Duration = Duration::from_secs(100 * 366 * 86_400);
-    match humantime::parse_duration(text.trim()) {
+    match config::parse_duration(text.trim()) {
         Ok(duration) if !duration.is_zero() && duration <= MAX => Ok(duration),
         Ok(_) => Err("expected more than zero, and at most 100 years".to_owned()),
         Err(_) => Err("expected a number with a unit, such as 30s, 5m, 12h or 90d".to_owned()),
@@ -141,6 +141,7 @@ mod tests {
         }
         assert_eq!(parse_time("1h").unwrap() - parse_time("1day 1h").unwrap(), 86_400_000);
         assert_eq!(parse_time("1970-01-01T23:00:00.25-01:00"), Ok(86_400_250));
+        assert!(parse_time("18446744073709551615s 1000ms").is_err());
         for text in ["", "1970-01-02T00:00:00", "1970-13-01", "1740830400", "ééééééé", "now"]
         {
             assert!(parse_time(text).is_err(), "{text}");

@@ -82,6 +82,8 @@ pub use journal::JournalSection;
 pub use load::Loader;
 pub use log::{LogSection, ScrubSection};
 pub use projections::ProjectionsSection;
+#[doc(hidden)]
+pub use quantity::parse_duration;
 pub use reloadable::Reloadable;
 pub use runtime::RuntimeSection;
 pub use sections::{Config, Setting};

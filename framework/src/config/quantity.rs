@@ -1,6 +1,9 @@
 //! Parsing of numbers with units. Errors describe the cause, and the caller adds what is allowed.
 
+use std::time::Duration;
+
 use bytesize::ByteSize;
+use humantime::DurationError;
 
 /// What a number measures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -111,13 +114,21 @@ fn whole(text: &str) -> Option<u64> {
     text.parse().ok().or_else(float)
 }
 
+/// Like [`humantime::parse_duration`], which panics on some sums near the largest duration.
+///
+/// # Errors
+///
+/// Fails if the text is not a duration, or has too many digits.
+pub fn parse_duration(text: &str) -> Result<Duration, DurationError> {
+    if text.len() > 48 || text.split(|c: char| !c.is_ascii_digit()).any(|run| run.len() > 11) {
+        return Err(DurationError::NumberOverflow);
+    }
+    humantime::parse_duration(text)
+}
+
 fn milliseconds(text: &str) -> Result<u64, String> {
     if text.ends_with('M') {
         return Err("M can mean minutes or months; write m for minutes".into());
-    }
-    // Keeps the parser's arithmetic far from overflow. No key allows more than a year.
-    if text.len() > 48 || text.split(|c: char| !c.is_ascii_digit()).any(|run| run.len() > 11) {
-        return Err("this has too many digits".into());
     }
     let mut text = text.to_lowercase();
     for name in ["milliseconds", "millisecond", "msecs"] {
@@ -126,7 +137,10 @@ fn milliseconds(text: &str) -> Result<u64, String> {
     if text.starts_with('.') {
         text.insert(0, '0');
     }
-    let duration = humantime::parse_duration(&text).map_err(|_| Unit::Milliseconds.advice())?;
+    let duration = parse_duration(&text).map_err(|error| match error {
+        DurationError::NumberOverflow => "this has too many digits".into(),
+        _ => Unit::Milliseconds.advice(),
+    })?;
     // Rounding could turn a short time into 0, which disables several features.
     if !duration.subsec_nanos().is_multiple_of(1_000_000) {
         return Err("this is not a whole number of milliseconds".into());

@@ -124,6 +124,8 @@ pub(crate) enum ErasureObstacle {
     Behind(&'static str),
     #[error("the projection {0} has removed the rows, and waits for the next rewrite of its files")]
     Unflushed(&'static str),
+    #[error("the projection {0} on node {1} has not reached an erasure")]
+    Foreign(String, NodeId),
 }
 
 /// A deletion of events that waits for a projection.
@@ -322,39 +324,38 @@ impl Readers {
         table.peers = Some(answers.into_iter().map(merge).collect());
     }
 
-    /// Reads the report of every worker of a kind's projections for a shard, on any node. `read`
-    /// also gets the worker's member, if that did not answer. An unknown worker has the default.
+    /// Reads the report of every worker of a kind's projections for a shard, on any node. An unknown
+    /// worker has the default.
     fn workers<T>(
         &self,
         kind: &str,
         shard: ShardId,
-        read: impl Fn(&Reader, &Report, Option<Member>) -> T,
+        read: impl Fn(&Reader, &Report) -> T,
     ) -> Vec<T> {
         let only_local = self.only_local.load(std::sync::atomic::Ordering::Relaxed);
         let readers = self.all().iter().filter(|reader| reader.kinds.contains(&kind));
         let (table, unknown) = (self.table.lock(), Report::default());
         let mut all = Vec::new();
         for reader in readers.filter(|reader| reader.is_local || !only_local) {
-            let mut add = |report: Option<&Report>, silent| {
+            let mut add = |report: Option<&Report>| {
                 let running = Some(report.unwrap_or(&unknown)).filter(|it| !it.is_retired);
-                all.extend(running.map(|report| read(reader, report, silent)));
+                all.extend(running.map(|report| read(reader, report)));
             };
-            add(table.reports.get(&(reader.name, reader.version, shard)), None);
+            add(table.reports.get(&(reader.name, reader.version, shard)));
             let peers = match &table.peers {
                 _ if !reader.is_local => continue,
                 Some(peers) => peers,
                 None => {
-                    add(None, None);
+                    add(None);
                     continue;
                 }
             };
-            for (member, reports) in peers {
+            for reports in peers.values() {
                 let is_its = |it: &&NamedReport| (&*it.0, it.1) == (reader.name, reader.version);
                 let its = || reports.iter().flatten().filter(is_its);
                 // A member that runs the projection may not know of a new shard yet.
                 if reports.is_none() || its().next().is_some() {
-                    let report = its().find(|it| it.2 == shard).map(|it| &it.3);
-                    add(report, table.silent.get(member).copied());
+                    add(its().find(|it| it.2 == shard).map(|it| &it.3));
                 }
             }
         }
@@ -373,26 +374,42 @@ impl Readers {
         position: Position,
     ) -> Option<ErasureObstacle> {
         let controls = self.controls().unwrap_or_default();
-        let obstacle = |reader: &Reader, report: &Report, silent: Option<Member>| {
+        let obstacle = |reader: &Reader, report: &Report| {
             let name = reader.name;
-            let is_applied = report.reached >= position;
-            Some(match silent {
+            Some(match report {
                 _ if report.has_erased(position) => return None,
-                Some(member) => ErasureObstacle::Silent(member.node),
-                None if report.error.is_some() => ErasureObstacle::Failing(name),
-                None if is_applied => ErasureObstacle::Unflushed(name),
-                None if controls.switches(name, reader.version).paused => {
+                Report { error: Some(_), .. } => ErasureObstacle::Failing(name),
+                _ if report.reached >= position => ErasureObstacle::Unflushed(name),
+                _ if controls.switches(name, reader.version).paused => {
                     ErasureObstacle::Paused(name)
                 }
-                None => ErasureObstacle::Behind(name),
+                _ => ErasureObstacle::Behind(name),
             })
         };
-        self.workers(kind, shard, obstacle).into_iter().flatten().min()
+        let own = self.workers(kind, shard, obstacle).into_iter().flatten();
+        own.chain(self.unknown_obstacle(shard, position)).min()
+    }
+
+    /// Like [`erasure_obstacle`](Self::erasure_obstacle), for the read models that this node has not
+    /// registered. Another member may run one during a deployment, and a silent one may return with it.
+    fn unknown_obstacle(&self, shard: ShardId, position: Position) -> Option<ErasureObstacle> {
+        let table = self.table.lock();
+        if let Some(member) = table.silent.first() {
+            return Some(ErasureObstacle::Silent(member.node));
+        }
+        let is_behind = |(name, version, of, report): &&NamedReport| {
+            let is_own = self.all().iter().any(|it| it.name == name && it.version == *version);
+            *of == shard && !is_own && !report.is_retired && !report.has_erased(position)
+        };
+        table.peers.iter().flatten().find_map(|(member, reports)| {
+            let (name, ..) = reports.iter().flatten().find(is_behind)?;
+            Some(ErasureObstacle::Foreign(name.clone(), member.node))
+        })
     }
 
     /// Returns the projection that needs the oldest events of a kind, and after which position.
     pub(crate) fn slowest(&self, kind: &str, shard: ShardId) -> Option<(&'static str, Position)> {
-        let needs = self.workers(kind, shard, |reader, it, _| (reader.name, it.needs_after));
+        let needs = self.workers(kind, shard, |reader, it| (reader.name, it.needs_after));
         needs.into_iter().min_by_key(|(_, at)| *at)
     }
 }

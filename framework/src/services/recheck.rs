@@ -128,8 +128,8 @@ struct Recheck {
 
 impl Recheck {
     async fn run(self, recorded: u64) {
-        let has_data = || usage::has_kind(&*self.shared.journal, |kind| self.kind(kind).is_some());
-        let had_data = has_data().await.unwrap_or(true);
+        let has_data = usage::has_kind(&*self.shared.journal, |kind| self.kind(kind).is_some());
+        let had_data = has_data.await.unwrap_or(true);
         let offload = self.shared.env.offload.clone();
         let Some(Some(program)) = self.shared.env.offload(move || offload.program()).await else {
             return;
@@ -143,14 +143,15 @@ impl Recheck {
             });
         }
         let mut is_due = had_data && recorded != program;
-        let mut may_be_behind = !had_data && recorded != program && self.cluster.is_some();
+        let mut has_caught_up = recorded == program || self.cluster.is_none();
         if is_due {
             renew();
         }
         let (mut seen, mut is_recorded) = (BTreeSet::from([NONE]), false);
         let (mut rounds, mut idle, mut was_mixed) = (0, 0, false);
         loop {
-            let stamps = self.survey(program).await;
+            // A comparison before the replicas have caught up is repeated, like one in a mixed cluster.
+            let stamps = if has_caught_up { self.survey(program).await } else { None };
             let is_mixed = stamps.is_none();
             if let Some(stamps) = stamps {
                 is_due |= was_mixed;
@@ -159,7 +160,7 @@ impl Recheck {
                 }
             }
             was_mixed = is_mixed;
-            let is_settled = !is_due && !is_mixed && !may_be_behind;
+            let is_settled = !is_due && !is_mixed;
             if is_recorded != is_settled {
                 is_recorded = is_settled;
                 self.record(if is_settled { program } else { NONE }).await;
@@ -183,14 +184,10 @@ impl Recheck {
             if self.cluster.is_none() {
                 return;
             }
-            if !may_be_behind {
+            if has_caught_up {
                 sleep(INTERVAL).await;
-            } else if timeout(INTERVAL, self.catch_up()).await.is_ok() {
-                may_be_behind = false;
-                if has_data().await.unwrap_or(true) {
-                    renew();
-                    is_due = true;
-                }
+            } else {
+                has_caught_up = timeout(INTERVAL, self.catch_up()).await.is_ok();
             }
         }
     }

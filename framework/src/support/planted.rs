@@ -9,7 +9,7 @@ duractor_journal::planted_bugs! {
         /// Leases use the wall clock.
         LeaseByWallClock,
         /// A new owner treats holders whose leases it does not know as dead.
-        LeaseNotGivenAnew,
+        LeaseNotRestarted,
         /// An acquisition is not released after its caller stops waiting.
         AcquireNotUndone,
         /// The transaction coordinator omits the last participant.

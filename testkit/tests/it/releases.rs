@@ -114,6 +114,22 @@ fn changed_apply_reaches_an_entity_with_a_snapshot_in_both_directions() {
     });
 }
 
+/// After a crash of all nodes, the replicas list their entities only once they have a leader.
+#[test]
+fn changed_apply_is_noticed_after_a_restart_of_all_nodes() {
+    passes(Sim::new(running(|| V1)), 2, async |world: World| {
+        for _ in 0..4 {
+            deposit::<V1>(&world, "ann").await.unwrap();
+        }
+        world.advance(millis(50)).await;
+        (1..=3).for_each(|node| world.crash(node));
+        world.upgrade(running(|| Doubling)).await;
+        (1..=3).for_each(|node| world.restart(node));
+        world.advance(secs(15)).await;
+        assert_eq!(deposit::<Doubling>(&world, "ann").await.unwrap(), 50);
+    });
+}
+
 #[test]
 fn restore_returns_to_each_backup() {
     for nodes in [1, 3] {

@@ -87,6 +87,7 @@ pub(super) async fn unpurged_inbox(
     let mut inbox = Inbox::open(context).await?;
     if context.record()?.1.role != SiteRole::Standby {
         inbox.clear().await?;
+        context.runtime.purge_inbox().await?;
     }
     if inbox.progress.must_purge || inbox.progress.applied < inbox.progress.applying {
         return Ok(Some("it is applying the changes that it has received".to_owned()));

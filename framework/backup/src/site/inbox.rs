@@ -208,13 +208,13 @@ impl<'a> Inbox<'a> {
         self.save().await
     }
 
-    /// Empties the inbox of a site that is no longer a standby, so that it keeps no data of
-    /// entities that are erased later.
+    /// Empties the inbox of a site that is no longer a standby, so that the next erasure
+    /// can purge its frames.
     pub(super) async fn clear(&mut self) -> Result<()> {
         let entity = self.context.runtime.stream(SiteStream::Inbox)?;
         let head = self.context.node.journal().head(&entity).await?;
         if head.deleted_to < head.last_seq {
-            (self.progress.staged, self.progress.must_purge) = (head.last_seq, true);
+            self.progress.staged = head.last_seq;
             self.reset(Feed::default()).await?;
         }
         self.trim(1).await

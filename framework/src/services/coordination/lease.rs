@@ -343,7 +343,7 @@ impl LeaseTable {
             Some(lease) if lease.era == ticket.era => {
                 (!lease.over && lease.wants(ticket.number)).then_some(lease.until)
             }
-            _ if planted!(LeaseNotGivenAnew) => None,
+            _ if planted!(LeaseNotRestarted) => None,
             _ => Some(self.since + ttl),
         }
     }

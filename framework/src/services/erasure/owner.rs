@@ -1,6 +1,6 @@
 //! Taking erasures through their stages, in the shards that this node owns.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, iter::successors, sync::Arc, time::Duration};
 
 use duractor_journal::{Member, Seq, ShardId, erasure::Erasure};
 use futures_util::future::{join_all, try_join_all};
@@ -15,9 +15,10 @@ use super::{
 };
 use crate::{
     entity::error::AskError,
+    runtime::readers::ErasureObstacle,
     services::{
         erasure_notice as notice,
-        projection::{inventory::Inventory, monitor::ForeignWorkers},
+        projection::{inventory::Inventory, monitor::ask_peers},
     },
 };
 
@@ -46,6 +47,9 @@ impl Ready {
 
 /// Prepares the erasures that are ready. They share one scan of the coordinators.
 pub(super) async fn prepare(service: &Erasures) {
+    if !ask_peers(&service.shared, service.cluster.as_ref()).await {
+        return;
+    }
     let mut all = Vec::new();
     let mut left = MAX_PREPARED;
     for shard in service.shards().filter(|shard| service.epoch(*shard).is_ok()) {
@@ -115,13 +119,15 @@ async fn ready(service: &Erasures, shard: ShardId, max: usize) -> Result<Ready, 
         owned.failures.lock().retain(|(entity, _), _| !erased.contains(entity));
     }
     let inventory = Inventory::read(&service.shared).await?;
-    let foreign = ForeignWorkers::of(&service.shared, service.cluster.as_ref(), shard).await;
+    let newest = unprepared.last().map_or(Seq::ZERO, |open| open.seq);
     for open in unprepared {
         let readers = &service.shared.observed.readers;
         let behind = readers.erasure_obstacle(&open.kind, shard, open.position);
-        let behind = behind.map(|it| it.to_string());
-        let behind = behind.or_else(|| foreign.obstacle(open.position));
         let behind = behind.filter(|_| open.flags & HAS_NOTICE != 0);
+        if matches!(behind, Some(ErasureObstacle::Silent(_))) {
+            purge_early(service, shard, newest).await?;
+        }
+        let behind = behind.map(|it| it.to_string());
         let waiting = behind.or_else(|| inventory.obstacle(&service.shared, &open.kind));
         if let Some(waiting) = waiting {
             service.state().prepare_errors.insert(shard, waiting);
@@ -130,6 +136,17 @@ async fn ready(service: &Erasures, shard: ShardId, max: usize) -> Result<Ready, 
         ready.erasures.push(open);
     }
     Ok(ready)
+}
+
+/// Lets the nodes purge the erasures up to an event, although they are not prepared. Only the entities'
+/// keys and the references to them then wait for a node that is down.
+async fn purge_early(service: &Erasures, shard: ShardId, newest: Seq) -> Result<(), AskError> {
+    let (through, to_purge) = service.register(shard).await.map(|it| (it.prepared, it.to_purge))?;
+    if to_purge > newest {
+        return Ok(());
+    }
+    let unchanged = Step::Prepared { through, needs: Vec::new(), missed: Vec::new() };
+    service.append(shard, vec![unchanged.to_event().map_err(AskError::Codec)?]).await
 }
 
 fn digests(erasures: &[Open]) -> Digests {
@@ -162,14 +179,14 @@ async fn clean(
     let Ready { shard, erasures } = ready;
     let shards = &service.map();
     references::clean_wakeup_index(service, shard, &digests(&erasures)).await?;
-    // The entities' former shards have named them too.
-    let mut ancestor = shard;
-    while let Some(split) = shards.origin(ancestor) {
-        ancestor = split.parent;
-        let digests = erasures.iter().map(|open| open.erasure.digest).collect();
-        match ask(&service.shared, ancestor, Request::CleanIndex { digests }, SCAN_TIMEOUT).await? {
-            Response::Redacted { needs: seq, .. } => needs.push((ancestor, seq)),
-            other => return Err(unexpected(ancestor, other)),
+    // The entities' former shards have named them too, and shard 0 has the inbox of a standby.
+    let mut others = BTreeMap::from([(ShardId(0), Vec::new())]);
+    let former = successors(Some(shard), |it| Some(shards.origin(*it)?.parent)).skip(1);
+    others.extend(former.map(|it| (it, erasures.iter().map(|open| open.erasure.digest).collect())));
+    for (other, digests) in others {
+        match ask(&service.shared, other, Request::CleanIndex { digests }, SCAN_TIMEOUT).await? {
+            Response::Redacted { needs: seq, .. } => needs.push((other, seq)),
+            response => return Err(unexpected(other, response)),
         }
     }
     let mut events = Vec::new();

@@ -133,7 +133,7 @@ impl Register {
                 Step::Completed { through } => {
                     self.open.retain(|open| open.seq > through);
                     self.rounds.retain(|round| round.through > through);
-                    self.completed.insert(through, at);
+                    self.completed.entry(through).or_insert(at);
                 }
                 Step::Swept { tenant } => drop(self.unswept.remove(&tenant)),
             }

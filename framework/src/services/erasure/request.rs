@@ -86,8 +86,13 @@ async fn answer(
             Ok(Response::Pending { oldest: oldest.collect(), total: register.open.len() })
         }
         Request::CleanIndex { digests } => {
-            let erased = Digests(Arc::new(digests.into_iter().collect()));
-            references::clean_wakeup_index(service, shard, &erased).await?;
+            if !digests.is_empty() {
+                let erased = Digests(Arc::new(digests.into_iter().collect()));
+                references::clean_wakeup_index(service, shard, &erased).await?;
+            }
+            if shard == ShardId(0) {
+                service.purge_inbox().await?;
+            }
             Ok(Response::Redacted { next: None, needs: service.register(shard).await?.to_purge })
         }
         Request::Redact { digests, after } => {

@@ -1,11 +1,8 @@
 //! Measuring the workers' lag, and exchanging reports and controls between members.
 
-use std::{
-    sync::{Arc, atomic::Ordering::Relaxed},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
-use duractor_journal::{Member, NodeId, Position, ShardId};
+use duractor_journal::{Member, ShardId};
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
@@ -19,7 +16,7 @@ use crate::{
     runtime::{
         actor::deferred::delete_deferred,
         node_context::NodeContext,
-        readers::{NamedReport, Reader, Report},
+        readers::{Reader, Report},
     },
 };
 
@@ -84,33 +81,21 @@ pub(super) async fn gather(
     join_all([cluster.me()].into_iter().chain(others).map(ask)).await
 }
 
-/// A shard's workers that only other members run, as during a deployment.
-pub(crate) struct ForeignWorkers(Vec<(NodeId, NamedReport)>);
-
-impl ForeignWorkers {
-    pub(crate) async fn of(
-        shared: &Arc<NodeContext>,
-        cluster: Option<&Cluster>,
-        shard: ShardId,
-    ) -> Self {
-        let own = shared.observed.readers.all();
-        let is_foreign = |(name, version, of, report): &NamedReport| {
-            let is_own = own.iter().any(|it| it.name == name && it.version == *version);
-            *of == shard && !is_own && !report.is_retired
-        };
-        let mut workers = Vec::new();
-        for (member, answer) in gather(shared, cluster, Gather::default()).await {
-            let reports = answer.into_iter().flat_map(|it| it.reports).filter(is_foreign);
-            workers.extend(reports.map(|report| (member.node, report)));
-        }
-        Self(workers)
+/// Asks the other members for their workers' reports. Returns `false` if this node does not know the
+/// members yet.
+pub(crate) async fn ask_peers(shared: &Arc<NodeContext>, cluster: Option<&Cluster>) -> bool {
+    let me = cluster.map(Cluster::me);
+    // A state that has this node also has every member that joined before it.
+    if cluster.is_some_and(|it| !it.state().present().contains_key(&it.me())) {
+        return false;
     }
-
-    /// Returns why one of them may still have the entity that was erased at a position.
-    pub(crate) fn obstacle(&self, position: Position) -> Option<String> {
-        let (node, (name, ..)) = self.0.iter().find(|(_, it)| !it.3.has_erased(position))?;
-        Some(format!("the projection {name} on node {node} has not reached an erasure"))
-    }
+    let answers = gather(shared, cluster, Gather::default()).await.into_iter();
+    let others = answers.filter(|(member, _)| me.is_some_and(|me| me != *member));
+    shared
+        .observed
+        .readers
+        .set_peers(others.map(|(of, it)| (of, it.map(|it| it.reports))).collect());
+    true
 }
 
 async fn measure(shared: &Arc<NodeContext>) {
@@ -159,21 +144,14 @@ pub(super) async fn run(
         }
     };
     let follow_peers = async {
-        let has_local = readers.all().iter().any(|reader| reader.is_local);
-        let Some(cluster) = cluster.filter(|_| has_local) else {
+        if cluster.is_none() {
             readers.set_peers(Vec::new());
+        }
+        if cluster.is_none() || !holds_deletions {
             return std::future::pending().await;
-        };
+        }
         loop {
-            // A node that has just started may not know the members yet. A state that has this
-            // node also has every member that joined before it.
-            let knows_members = cluster.state().present().contains_key(&cluster.me());
-            let is_needed = holds_deletions || shared.observed.pending_erasures.load(Relaxed) > 0;
-            if knows_members && is_needed {
-                let answers = gather(shared, Some(cluster), Gather::default()).await.into_iter();
-                let others = answers.filter(|(member, _)| *member != cluster.me());
-                readers.set_peers(others.map(|(of, it)| (of, it.map(|it| it.reports))).collect());
-            }
+            ask_peers(shared, cluster).await;
             sleep(PEER_INTERVAL).await;
         }
     };

@@ -78,6 +78,9 @@ pub(super) struct Reader {
     local: Option<Pages>,
     /// The local replica is not used before this time.
     remote_until: Instant,
+    /// Whether the local replica must first catch up. A reader that starts at the beginning must not
+    /// receive an entity that is already erased.
+    awaits_replica: bool,
     /// The lineage of the last reply.
     pub(super) lineage: u64,
 }
@@ -104,6 +107,7 @@ impl Reader {
             page_bytes: FIRST_PAGE_BYTES,
             local,
             remote_until,
+            awaits_replica: after == Position::ZERO,
             lineage: 0,
         }
     }
@@ -198,6 +202,11 @@ impl Reader {
             self.local = None;
             return Ok(None);
         }
+        if !is_alone && self.awaits_replica && !keeps_up(shared, shard).await {
+            self.remote_until = deadline(REMOTE_PERIOD);
+            return Ok(None);
+        }
+        self.awaits_replica = false;
         // A replica that advances must not look stalled.
         let patience =
             if is_alone { self.patience } else { self.patience.min(STALL_TIMEOUT * 9 / 10) };

@@ -18,6 +18,11 @@ impl SiteRuntime {
         Box::pin(async move { self.erasures()?.unpurged(shard, erasures, commit).await })
     }
 
+    /// Has every node purge the frames that were deleted from the inbox.
+    pub fn purge_inbox(&self) -> Pending<'_, ()> {
+        Box::pin(async { self.erasures()?.purge_inbox().await })
+    }
+
     /// Returns how far the nodes must purge shard 0 for everything that was
     /// [trimmed](Self::trim) so far, and how far all of them have.
     pub fn purge_progress(&self) -> Pending<'_, (Seq, Seq)> {

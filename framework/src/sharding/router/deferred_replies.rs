@@ -297,11 +297,21 @@ mod tests {
         assert!(!router.late.is_backed_up(PEER));
     }
 
+    /// Beyond the limit on deferred replies, callers get an error instead of their reply.
     #[tokio::test]
     async fn deferred_replies_are_bounded() {
-        let late = DeferredReplies::new(LimitedLink::new(0), Channel::Entities);
+        let link = LimitedLink::new(BULK_THRESHOLD);
+        let router = Router::for_test(link.clone());
         let (reply, until) = (Bytes::from(vec![0; 1 << 20]), Instant::now() + RETRY_INTERVAL);
-        let queued = (0..2048).take_while(|_| late.send(PEER, reply.clone(), until));
+        let queued = (0..2048).take_while(|_| router.late.send(PEER, reply.clone(), until));
         assert_eq!(queued.count(), MAX_BYTES >> 20);
+        router.reply((PEER, 7, until), Ok(reply));
+        let sent = link.sent.lock().clone();
+        let [(Priority::Data, frame)] = &sent[..] else { panic!("{} were sent", sent.len()) };
+        let reported = Frame::decode(frame).expect("a frame");
+        let Frame::Reply { id: 7, reply: Err(rejection) } = &reported else {
+            panic!("{reported:?}")
+        };
+        assert!(rejection.text.starts_with("executed") && rejection.is_transient, "{rejection:?}");
     }
 }

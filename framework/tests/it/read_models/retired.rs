@@ -1,6 +1,6 @@
 //! Erasures wait for every read model, whether it is failing, paused or does not run.
 
-use duractor::erasure::ErasureStage;
+use duractor::{cluster::Affinity, erasure::ErasureStage};
 
 use super::*;
 
@@ -133,41 +133,43 @@ async fn paused_projection_stays_where_it_had_caught_up() {
     }
 }
 
-mod slow {
-    use super::*;
-
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    #[ignore = "slow; .ci/full runs it"]
-    async fn erasure_waits_for_a_read_model_that_only_another_node_has() {
-        let (dir, ca) = home_with_ca();
-        let builder = |number: u32, seed: &str| {
-            let settings = loopback_settings(&ca.node(number).unwrap(), 1, seed);
-            let settings = settings.set("cluster.replication", "1");
-            let config = node_config(settings, number, &dir.path().join(number.to_string()));
-            Node::clustered(config).bootstrap(number == 1).register(Account::default())
-        };
-        let model = Model { is_local: true, ..Model::default() };
-        let owner = builder(1, "").start().await.unwrap();
-        let other = builder(2, owner.cluster().unwrap().address()).project(model.spec());
-        let other = other.start().await.unwrap();
-        let token = add(&owner, "a", 1).await;
-        other.projections().wait_for(NAME, &token, LONG).await.unwrap();
-
-        model.tables().holds_batches = true;
-        owner.erase(&id("a")).await.unwrap();
-        for attempt in 0.. {
-            let status = owner.erasure_status(&id("a")).await.unwrap().unwrap();
-            assert!(status.stage != ErasureStage::Complete && attempt < 300, "{status:?}");
-            // The text differs if the shard has moved to the other node.
-            if status.waiting_for.is_some_and(|it| it.contains(NAME)) {
-                break;
-            }
-            sleep(millis(100)).await;
+/// The owner of the shard has no such read model, as during a deployment.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn erasure_waits_for_a_read_model_that_only_another_node_has() {
+    let (dir, ca) = home_with_ca();
+    let builder = |number: u32, seed: &str| {
+        let settings = loopback_settings(&ca.node(number).unwrap(), 1, seed);
+        let settings = settings.set("cluster.replication", "1").set("erasure.interval_ms", "100");
+        let config = node_config(settings, number, &dir.path().join(number.to_string()));
+        Node::clustered(config).bootstrap(number == 1).register(Account::default())
+    };
+    let model = Model { is_local: true, ..Model::default() };
+    let owner = builder(1, "").start().await.unwrap();
+    let cluster = owner.cluster().unwrap();
+    let affinity = Affinity::Nodes(vec![cluster.me().node]);
+    cluster.bind_shard(ShardId(0), Some(affinity), "a test").await.unwrap();
+    let start = || builder(2, cluster.address()).project(model.spec()).start();
+    let waits_for = async |cause: &str| loop {
+        let status = owner.erasure_status(&id("a")).await.unwrap().unwrap();
+        assert_eq!(status.stage, ErasureStage::Preparing, "{status:?}");
+        if status.waiting_for.is_some_and(|it| it.contains(cause)) {
+            break;
         }
-        model.tables().holds_batches = false;
-        timeout(LONG, owner.wait_erased(&id("a"))).await.unwrap().unwrap();
-        assert!(model.tables().rows.is_empty());
-        other.shutdown().await;
-        owner.shutdown().await;
-    }
+        sleep(millis(20)).await;
+    };
+    let other = start().await.unwrap();
+    let token = add(&owner, "a", 1).await;
+    other.projections().wait_for(NAME, &token, LONG).await.unwrap();
+
+    other.shutdown().await;
+    owner.erase(&id("a")).await.unwrap();
+    timeout(LONG, waits_for("node 2 does not respond")).await.unwrap();
+    model.tables().holds_batches = true;
+    let other = start().await.unwrap();
+    timeout(LONG, waits_for("on node 2 has not reached")).await.unwrap();
+    model.tables().holds_batches = false;
+    timeout(LONG, owner.wait_erased(&id("a"))).await.unwrap().unwrap();
+    assert!(model.tables().rows.is_empty());
+    other.shutdown().await;
+    owner.shutdown().await;
 }

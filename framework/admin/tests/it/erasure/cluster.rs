@@ -107,7 +107,8 @@ mod slow {
             until(async || matches!(stale(served).await, Err(AskError::Erased { .. }))).await;
         }
         let waits = |it: &Value| {
-            it["overdue"] == true && it["waiting_for"].to_string().contains("node 3 does not respond")
+            it["overdue"] == true
+                && it["waiting_for"].to_string().contains("node 3 does not respond")
         };
         nodes[0].until(&format!("{ROUTE}/erasure"), waits).await;
         nodes[0].until("/api/v1/cluster/status", |it| it.to_string().contains("overdue: 1")).await;

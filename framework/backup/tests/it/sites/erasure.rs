@@ -71,6 +71,32 @@ async fn an_erasure_is_complete_once_the_standby_has_purged_it() {
     stop([a, b]).await;
 }
 
+/// A purge removes the tiered objects that are kept for snapshots of the volume.
+#[tokio::test(start_paused = true)]
+async fn a_promoted_standby_purges_its_inbox_only_for_an_erasure() {
+    for keeps_settings in [true, false] {
+        let (net, disks) = setup();
+        let (a, _) = net.start_with(builder(&disks, "a"), one_of_two("a", ""), None).await;
+        let (mut b, site) = net.start_with(builder(&disks, "b"), one_of_two("b", "a"), None).await;
+        note::<KEPT>(&a, "k", SECRET).await;
+        // Seal the frame, because a purge replaces every segment anyway.
+        caught_up(&site).await;
+        b.journal().purger().unwrap().purge(Vec::new()).await.unwrap();
+        promote(&site).await;
+        tokio::time::sleep(Duration::from_secs(30)).await;
+        let purges = b.metrics().into_iter().find(|it| it.name == "duractor_erasure_purges_total");
+        assert_eq!(purges.unwrap().value, duractor::metrics::Value::Counter(0));
+
+        if !keeps_settings {
+            b.shutdown().await;
+            b = builder(&disks, "b").start().await.unwrap();
+        }
+        erase(&b, "k").await;
+        assert!(!contains(&disks.path("b"), SECRET));
+        stop([a, b]).await;
+    }
+}
+
 /// The source hides an erased entity's events even from a cut that precedes the erasure.
 #[tokio::test(start_paused = true)]
 async fn a_standby_applies_no_cut_without_the_erasure_that_hid_its_events() {

@@ -21,7 +21,7 @@ bugs! {
         /// Lock leases are measured by the wall clock.
         LeaseByWallClock = "lease-by-wall-clock", plants node::LeaseByWallClock;
         /// A new owner treats holders with unknown leases as dead.
-        LeaseNotRestarted = "lease-not-restarted", plants node::LeaseNotGivenAnew;
+        LeaseNotRestarted = "lease-not-restarted", plants node::LeaseNotRestarted;
         /// A lock acquired for a caller that has cancelled is not released.
         AcquireNotUndone = "acquire-not-undone", plants node::AcquireNotUndone;
         /// A transaction coordinator forgets one of its participants.
