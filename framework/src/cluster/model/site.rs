@@ -10,6 +10,8 @@ use super::lineage::{Lineage, MARGIN, next_number};
 pub(crate) const SITE_KIND: &str = "duractor.site";
 /// Begins the key of the stream that records the site's role.
 pub(crate) const ROLE_PREFIX: &str = "role@";
+/// Begins the key of the stream in which a standby keeps the frames that it has received.
+pub(crate) const INBOX_PREFIX: &str = "inbox@";
 
 /// What a cluster does among its sites.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -13,7 +13,11 @@ use super::{
     request::batches,
     service::Erasures,
 };
-use crate::{entity::error::AskError, services::site::internal::SiteStream};
+use crate::{
+    cluster::model::site::{INBOX_PREFIX, SITE_KIND},
+    entity::error::AskError,
+    runtime::wakeups::entity_in,
+};
 
 /// The number of entities that are listed at a time.
 const PAGE: usize = 4096;
@@ -126,7 +130,7 @@ impl Erasures {
     /// Has every node purge the frames that were deleted from the site's inbox, unless that is
     /// recorded. Only erasures call this, because a purge also removes kept objects of the tier.
     pub(crate) async fn purge_inbox(&self) -> Result<(), AskError> {
-        let inbox = SiteStream::Inbox.entity(&self.map())?;
+        let inbox = entity_in(SITE_KIND, INBOX_PREFIX, ShardId(0), &self.map())?;
         let to = self.shared.journal.head(&inbox).await.map_err(AskError::journal)?.deleted_to;
         // A restore keeps the register, but the inbox begins again.
         if to == Seq::ZERO || to == self.register(ShardId(0)).await?.trimmed_to(&inbox) {

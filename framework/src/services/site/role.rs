@@ -10,7 +10,7 @@ use futures_util::TryStreamExt;
 use tokio::time::sleep;
 
 use crate::{
-    cluster::model::site::{ROLE_PREFIX, SITE_KIND, SiteRole},
+    cluster::model::site::{INBOX_PREFIX, ROLE_PREFIX, SITE_KIND, SiteRole},
     entity::error::has_stopped,
     runtime::{
         node_context::{NodeContext, OwnershipMessage},
@@ -40,7 +40,7 @@ impl SiteStream {
     pub(crate) fn entity(self, map: &ShardMap) -> Result<EntityId, InvalidId> {
         let prefix = match self {
             Self::Role => ROLE_PREFIX,
-            Self::Inbox => "inbox@",
+            Self::Inbox => INBOX_PREFIX,
             Self::Progress => "progress@",
             Self::Merged => "merged@",
         };

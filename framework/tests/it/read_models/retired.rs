@@ -144,6 +144,10 @@ async fn erasure_waits_for_a_read_model_that_only_another_node_has() {
         Node::clustered(config).bootstrap(number == 1).register(Account::default())
     };
     let model = Model { is_local: true, ..Model::default() };
+    // With a directory, it counts as embedded. The owner would otherwise wait until it runs it too.
+    for made in ["2/log".to_owned(), format!("2/read-models/{NAME}")] {
+        std::fs::create_dir_all(dir.path().join(made)).unwrap();
+    }
     let owner = builder(1, "").start().await.unwrap();
     let cluster = owner.cluster().unwrap();
     let affinity = Affinity::Nodes(vec![cluster.me().node]);

@@ -79,13 +79,13 @@ async fn a_promoted_standby_purges_its_inbox_only_for_an_erasure() {
         let (a, _) = net.start_with(builder(&disks, "a"), one_of_two("a", ""), None).await;
         let (mut b, site) = net.start_with(builder(&disks, "b"), one_of_two("b", "a"), None).await;
         note::<KEPT>(&a, "k", SECRET).await;
-        // Seal the frame, because a purge replaces every segment anyway.
         caught_up(&site).await;
+        // Seal the frame, because a purge replaces every segment anyway.
         b.journal().purger().unwrap().purge(Vec::new()).await.unwrap();
-        promote(&site).await;
+        site.switchover().await.unwrap();
         tokio::time::sleep(Duration::from_secs(30)).await;
         let purges = b.metrics().into_iter().find(|it| it.name == "duractor_erasure_purges_total");
-        assert_eq!(purges.unwrap().value, duractor::metrics::Value::Counter(0));
+        assert!(matches!(purges.unwrap().value, duractor::monitoring::Value::Counter(0)));
 
         if !keeps_settings {
             b.shutdown().await;
