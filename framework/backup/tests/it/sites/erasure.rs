@@ -77,10 +77,13 @@ async fn a_promoted_standby_purges_its_inbox_only_for_an_erasure() {
     for keeps_settings in [true, false] {
         let (net, disks) = setup();
         let (a, _) = net.start_with(builder(&disks, "a"), one_of_two("a", ""), None).await;
-        let (mut b, site) = net.start_with(builder(&disks, "b"), one_of_two("b", "a"), None).await;
+        let mut delayed = one_of_two("b", "a");
+        delayed.delay_ms = 2_000;
+        let (mut b, site) = net.start_with(builder(&disks, "b"), delayed, None).await;
+        until(&site, |status| status.lag.is_some()).await;
         note::<KEPT>(&a, "k", SECRET).await;
-        caught_up(&site).await;
-        // Seal the frame, because a purge replaces every segment anyway.
+        // Seal the frame before it is applied, so that its file does not have the entity.
+        eventually(async || contains(&disks.path("b"), SECRET)).await;
         b.journal().purger().unwrap().purge(Vec::new()).await.unwrap();
         site.switchover().await.unwrap();
         tokio::time::sleep(Duration::from_secs(30)).await;
