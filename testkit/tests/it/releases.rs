@@ -114,7 +114,6 @@ fn changed_apply_reaches_an_entity_with_a_snapshot_in_both_directions() {
     });
 }
 
-/// After a crash of all nodes, the replicas list their entities only once they have a leader.
 #[test]
 fn changed_apply_is_noticed_after_a_restart_of_all_nodes() {
     passes(Sim::new(running(|| V1)), 2, async |world: World| {
