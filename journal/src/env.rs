@@ -40,6 +40,13 @@ pub trait Clock: Send + Sync + 'static {
     fn suspended(&self) -> Duration {
         Duration::ZERO
     }
+
+    /// Returns how much time a simulation has let pass on this clock, but not on the monotonic one.
+    /// Unlike a step of the clock, that time makes request ids expire.
+    #[doc(hidden)]
+    fn skipped(&self) -> Duration {
+        Duration::ZERO
+    }
 }
 
 /// A source of randomness.

@@ -32,7 +32,7 @@ struct Watched {
 
 impl ClockWatch {
     pub(crate) fn new(clock: &dyn Clock) -> Self {
-        let (start, offset) = (Instant::now(), clock.now().0 as i64);
+        let (start, offset) = (Instant::now() + clock.skipped(), clock.now().0 as i64);
         let (offset, least_offset) = (offset.into(), offset.into());
         let watch = Self { watched: Mutex::default(), start, offset, least_offset };
         watch.check(clock);
@@ -43,7 +43,7 @@ impl ClockWatch {
     /// What was stamped more than `age` before that time is really as old, whatever steps the clock has
     /// made since the node started.
     pub(crate) fn earliest_now(&self, clock: &dyn Clock, age: Duration) -> Timestamp {
-        let (wall, now) = (clock.now(), Instant::now());
+        let (wall, now) = (clock.now(), Instant::now() + clock.skipped());
         let elapsed = now.saturating_duration_since(self.start).as_millis() as i64;
         let offset = (wall.0 as i64).saturating_sub(elapsed);
         let is_step =

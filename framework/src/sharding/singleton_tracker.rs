@@ -41,9 +41,15 @@ impl SingletonTracker {
 
     /// Waits until a singleton may start. It counts as running until the returned guard is dropped.
     pub(crate) async fn begin(self: &Arc<Self>) -> Running {
+        self.begin_beside(false).await
+    }
+
+    /// Like [`begin`](Self::begin). Work that the running ones may need in order to finish, which
+    /// `is_needed` says, starts for as long as there are any.
+    pub(crate) async fn begin_beside(self: &Arc<Self>, is_needed: bool) -> Running {
         let begin = || {
             let mut inner = self.inner.lock();
-            let free = inner.endings == 0;
+            let free = inner.endings == 0 || is_needed && inner.running > 0;
             inner.running += usize::from(free);
             free.then(|| Running(self.clone()))
         };

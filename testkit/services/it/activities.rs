@@ -509,7 +509,8 @@ mod slow {
         let attempts = Attempts::default();
         passes(cluster(&attempts, ActivitySettings::default()), 1, async |world: World| {
             for key in 0..20 {
-                let plan = [Plan::SucceedAt(4), Plan::TakeMs(3_000)][key % 2];
+                // A split waits for the attempts that take less than 5 s.
+                let plan = [Plan::SucceedAt(4), Plan::TakeMs(7_000)][key % 2];
                 world.ask::<Order, _>(key.to_string(), Pay(plan)).await.unwrap();
             }
             world.cluster(1).unwrap().split(ShardId(1), "a test").await.unwrap();

@@ -264,6 +264,10 @@ impl Clock for SimClock {
     fn suspended(&self) -> Duration {
         Duration::from_millis(self.suspended_ms.load(Ordering::Relaxed))
     }
+
+    fn skipped(&self) -> Duration {
+        Duration::from_millis(self.passed_ms.load(Ordering::Relaxed))
+    }
 }
 
 struct SimEntropy {

@@ -639,6 +639,20 @@ handler!(Alarm, Wind, |_, _, _| Effect::nothing().remind_after("ring", NIGHT, Ri
 handler!(Alarm, Ring, |_, _, context| Self::persist(Rang { at: context.now().0 }).no_reply());
 handler!(Alarm, RangAt, |rang, _, _| Effect::reply(*rang));
 
+#[sim_test(|node: NodeBuilder, _: &World| node.register(Account::new(Mistake::None)), seeds = 1)]
+async fn request_ids_expire_when_the_wall_clocks_advance(world: World) {
+    let deposit = async || {
+        let account = world.node(1).unwrap().entity::<Account>("ann").unwrap();
+        let id = duractor::RequestId::new("once").unwrap();
+        account.ask(Deposit { cents: 5 }).request_id(id).await.unwrap()
+    };
+    assert_eq!(deposit().await, 5);
+    for (hours, balance) in [(23, 5), (2, 10)] {
+        world.advance_wall_clock(secs(hours * 3_600));
+        assert_eq!(deposit().await, balance);
+    }
+}
+
 /// The wall clocks skip hours without the cluster being simulated for that long.
 #[sim_test(|node: NodeBuilder, _: &World| node.register(Alarm), seeds = 3)]
 async fn reminder_fires_after_wall_clock_advances(world: World) -> Result<(), AskError> {

@@ -548,6 +548,8 @@ impl Incarnation {
                     number,
                     call: call.clone(),
                     wait: core.meta().waits().get(Awaited::Call(number)).cloned(),
+                    holds_up_calls: core.meta().waits().exclusive() == Some(Awaited::Call(number))
+                        && core.meta().calls().len() > 1,
                     metadata: core.meta().call_metadata(number),
                     control,
                     import: core.meta().imported().and_then(|it| it.of_call(number)),

@@ -69,6 +69,8 @@ pub(crate) struct CallWork {
     pub(crate) call: PendingCall,
     /// The command that waits for the result.
     pub(crate) wait: Option<Arc<Wait>>,
+    /// Whether the results of the entity's other calls wait for this one.
+    pub(crate) holds_up_calls: bool,
     pub(crate) metadata: Metadata,
     pub(crate) control: Arc<CallControl>,
     /// The import that has brought the call.

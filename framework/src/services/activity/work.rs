@@ -71,9 +71,10 @@ async fn execute(runner: &Runner, work: &CallWork) -> WorkOutcome {
         return pending().await;
     };
     // A call that waits for the end of a handoff must not take the turn of another shard's call.
-    drop(handoffs.begin().await);
+    let begin = || handoffs.begin_beside(work.holds_up_calls);
+    drop(begin().await);
     let Some(permit) = runner.admit(work).await else { return WorkOutcome::Left };
-    let Some(running) = handoffs.begin().now_or_never() else { return WorkOutcome::Ended };
+    let Some(running) = begin().now_or_never() else { return WorkOutcome::Ended };
     let may_run = runner.drain.enter().filter(|_| !control.has_begun.swap(true, SeqCst));
     let Some(unrecorded) = may_run else {
         // The node is shutting down, or the call was stopped and this task is being replaced.

@@ -284,6 +284,7 @@ impl Inner {
         since: Option<Instant>,
     ) -> Result<bool, CoordinationError> {
         until(&self.changed, || {
+            let role = self.shared.upgrade().map(|shared| shared.admission.check_active(shard));
             let mut state = self.lock();
             let Some(side) = state.sides.get_mut(&shard) else { return Some(Ok(false)) };
             let lease = side.until(self.now(), era);
@@ -293,6 +294,10 @@ impl Inner {
             let fresh = since.is_none_or(|since| side.is_renewed(since));
             if lease.is_some() && fresh {
                 return Some(Ok(true));
+            }
+            // A standby would reject the renewals for as long as it is one.
+            if let Some(Err(error @ AskError::Standby { .. })) = role {
+                return Some(Err(error.into()));
             }
             side.rejected.then_some(Err(CoordinationError::TooManySessions { limit: MAX_SESSIONS }))
         })

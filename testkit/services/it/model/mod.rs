@@ -250,6 +250,11 @@ fn reminder_waits_for_an_earlier_one_that_is_not_committed() {
 
 /// An entity that restarts during a lookup waits for that step again before it handles the command.
 #[test]
+fn handover_lets_a_call_run_for_which_a_result_waits() {
+    passes(sim(), 161, script);
+}
+
+#[test]
 fn lookup_survives_a_restart_of_its_entity() {
     passes(sim(), 201, script);
 }

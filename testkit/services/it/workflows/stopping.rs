@@ -209,7 +209,9 @@ mod slow {
             (0..4_300).for_each(|_| drop(flow.call(Work(0))));
             Ok(vec![flow.signal::<Note>().await?.0])
         });
-        for is_terminated in [false, true] {
+        for (is_terminated, cause) in
+            [(false, "its parent ended"), (true, "its tree was terminated")]
+        {
             on_host(async |mut host| {
                 host.send(Start(Job(0))).await;
                 sleep(secs(1)).await;
@@ -219,7 +221,7 @@ mod slow {
                 }
                 host.crash().await;
                 sleep(secs(20)).await;
-                let terminated = WorkflowStatus::Terminated("its parent ended".into());
+                let terminated = WorkflowStatus::Terminated(cause.into());
                 assert_eq!(
                     (host.status("child 599").await, host.pending_calls().await),
                     (terminated, 0)

@@ -2,6 +2,7 @@
 
 use duractor::{
     RequestId, Singleton, TransactionError,
+    coordination::CoordinationError,
     projection::{Batch, ProjectionSpec, Resume, Sink, SinkError, Worker},
     query::{Action, EventQuery},
     site::{SiteRole, internal::SiteStream},
@@ -17,6 +18,8 @@ use crate::{format::GOLDEN, prelude::*, support::Site as Disks};
 async fn rejection(node: &Node) -> String {
     let error = ask::<KEPT>(node, "k", "x").await.unwrap_err();
     assert!(matches!(error, AskError::Standby { .. }), "{error}");
+    let locked = node.lock("l").unwrap().try_acquire(Duration::from_secs(60)).await.map(drop);
+    assert!(matches!(locked, Err(CoordinationError::Ask(AskError::Standby { .. }))), "{locked:?}");
     error.to_string()
 }
 

@@ -44,6 +44,7 @@ struct Setup {
 
 impl Setup {
     async fn start(name: &str, dir: &Path, args: &cli::Backup) -> Result<Self> {
+        std::fs::create_dir(dir)?;
         let (mut configs, env) = (in_process::configs(dir, args.nodes)?, Env::production());
         for config in configs.iter_mut().filter(|_| name == "encrypted") {
             config.encryption.set_keyring(Keyring::new(MasterKey::generate(&env)?, &env)?);

@@ -97,9 +97,8 @@ impl PlantedInCluster {
             HandOverUnstopped => {
                 (&[Singletons], &[HandOver, Congestion, SlowLink], &["instant_network"])
             }
-            HostedEarly | StopForgotten | WorkerGoesOn => {
-                (&[Singletons], &[LeaderAlone, Break], &[])
-            }
+            HostedEarly => (&[Singletons, Locks], &[LeaderAlone, Break, HandOver], &[]),
+            StopForgotten | WorkerGoesOn => (&[Singletons], &[LeaderAlone, Break], &[]),
             LockUnfenced | LeaseNotRestarted => (&[Locks], &[HandOver], &[]),
             LeaseByWallClock => (&[Locks], &[Skew], &[]),
             AcquireNotUndone => (&[Locks], &[Congestion], &[]),

@@ -261,7 +261,8 @@ async fn rehearse(world: &Arc<World>, mut rng: Rng) -> Checked {
     stop(world, node, &mut rng).await;
     wait(4 * world.run.plan.timing_ms[2]).await;
     let after = leaders(world, |id| id != node);
-    if before != after {
+    // A split that was requested earlier may add a shard.
+    if !after.starts_with(&before) {
         return violated(format!(
             "S: node {node} was safe to stop, but {before:?} became {after:?}"
         ));
