@@ -48,7 +48,7 @@ async fn data_outlives_all_nodes() {
     }
     stop(&node).await;
     let files = site.dir.path().read_dir().unwrap().map(|it| it.unwrap().file_name());
-    assert_eq!(Vec::from_iter(files), ["database"]);
+    assert_eq!(Vec::from_iter(files.filter(|it| it != "program")), ["database"]);
 }
 
 #[tokio::test]

@@ -36,6 +36,7 @@ async fn version_1_is_raised_once_its_nodes_have_stopped() {
     execute(server, &format!("{RENEW}; {PAGE}")).await;
 
     execute(server, "UPDATE duractor.nodes SET expires_at = now() WHERE node = 9").await;
+    execute(server, "UPDATE duractor.shards SET lease_until = now()").await;
     let storage = store.try_join(loader(), 1, keyring(1)).await.unwrap();
     let is_done = || storage.journal.key_usage().iter().all(|usage| usage.key.is_some());
     eventually("all rows are encrypted", async || is_done().then_some(())).await;
