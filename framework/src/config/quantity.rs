@@ -138,7 +138,7 @@ fn milliseconds(text: &str) -> Result<u64, String> {
         text.insert(0, '0');
     }
     let duration = parse_duration(&text).map_err(|error| match error {
-        DurationError::NumberOverflow => "this has too many digits".into(),
+        DurationError::NumberOverflow => "this has too many digits",
         _ => Unit::Milliseconds.advice(),
     })?;
     // Rounding could turn a short time into 0, which disables several features.
