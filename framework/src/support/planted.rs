@@ -10,6 +10,8 @@ duractor_journal::planted_bugs! {
         LeaseByWallClock,
         /// A new owner treats holders whose leases it does not know as dead.
         LeaseNotRestarted,
+        /// A lease is forgotten as soon as it is renewed, as when its shard's owner changes.
+        RenewalForgotten,
         /// An acquisition is not released after its caller stops waiting.
         AcquireNotUndone,
         /// The transaction coordinator omits the last participant.

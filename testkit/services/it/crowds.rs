@@ -2,7 +2,11 @@
 
 use std::cell::RefCell;
 
-use duractor::coordination::{CoordinationError, Guard, Session, SessionOptions};
+use duractor::{
+    coordination::{CoordinationError, Guard, Session, SessionOptions},
+    planted::{Planted, plant},
+};
+use duractor_testkit::run_sim;
 use futures_util::future::join_all;
 
 use crate::common::*;
@@ -141,6 +145,21 @@ fn check_all(seed: u64, tasks: u32) {
 fn small_crowd_keeps_the_invariants() {
     run(0, async |world: World| share_permits((&world, 40), 4).await);
     run(0, async |world: World| meet((&world, 40), 2).await);
+}
+
+/// Without a pause between the renewals, virtual time would stand still, and this test would hang.
+#[test]
+fn session_with_unknown_lease_waits_before_retrying() {
+    run_sim(1, async |sim| {
+        plant(Some(Planted::RenewalForgotten));
+        let node = Node::builder("/data").env(sim.env()).start().await.unwrap();
+        let locked = node.lock("a").unwrap().try_acquire(secs(1)).await.map(drop);
+        let passed = node.barrier("a", 1).unwrap().wait(secs(1)).await.map(drop);
+        for result in [locked, passed] {
+            assert!(matches!(result, Err(CoordinationError::Timeout { .. })), "{result:?}");
+        }
+        node.shutdown().await;
+    });
 }
 
 mod slow {

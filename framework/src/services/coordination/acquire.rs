@@ -142,15 +142,7 @@ impl<F: Flavor> PermitHandle<F> {
                     return Ok(Some(Guard { wanted, entity: self.id().clone(), token, permits }));
                 }
                 Ok(Acquired::Token(_) | Acquired::GivenUp) => return Ok(None),
-                Ok(Acquired::NoLease) => {
-                    // A renewal sent at this same instant would count as new, so none is sent until
-                    // the clock advances.
-                    if since == Some(inner.now()) {
-                        crate::sometimes!(true, "renewal_awaited_the_clock");
-                        sleep(RETRY_DELAY).await;
-                    }
-                    since = Some(inner.force(self.shard));
-                }
+                Ok(Acquired::NoLease) => since = Some(inner.force(self.shard, since).await),
                 Ok(Acquired::LeaseOver) => {
                     inner.over(self.shard, wanted.ticket.era);
                     return Ok(None);

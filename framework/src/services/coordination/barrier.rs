@@ -444,7 +444,7 @@ impl Barrier {
                     let wanted = self.parties;
                     return Err(CoordinationError::OtherSize { name: name(), actual, wanted });
                 }
-                Outcome::NoLease => since = Some(inner.force(self.shard)),
+                Outcome::NoLease => since = Some(inner.force(self.shard, since).await),
                 Outcome::LeaseOver => inner.over(self.shard, wanted.ticket.era),
                 Outcome::Waits | Outcome::GivenUp | Outcome::Unknown => {
                     return Err(self.forgotten().into());

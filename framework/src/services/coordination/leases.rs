@@ -98,6 +98,9 @@ impl Handle<Renew> for Leases {
         if self.lease_manager.is_outdated(cx.id()) {
             return Effect::reply(LeaseStatus::Split);
         }
+        if planted!(RenewalForgotten) {
+            return Effect::reply(LeaseStatus::Renewed);
+        }
         let Renew { session, era, ttl_ms, next, wanted, waits } = renew;
         let wait = |(kind, key, ticket, since_ms): Waits| {
             let entity = EntityId::from_stored(&kind, &key).ok()?;

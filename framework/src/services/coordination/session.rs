@@ -304,8 +304,13 @@ impl Inner {
         .await
     }
 
-    /// Forces an immediate renewal because the shard's owner has no lease for this session.
-    pub(super) fn force(&self, shard: ShardId) -> Instant {
+    /// Forces a renewal because the shard's owner has no lease for this session. Returns its time,
+    /// which the caller passes as `previous` if that happens again.
+    pub(super) async fn force(&self, shard: ShardId, previous: Option<Instant>) -> Instant {
+        // A renewal of this same instant would count as new, and the caller would spin.
+        if previous == Some(self.now()) {
+            sleep(RETRY_DELAY).await;
+        }
         let now = self.now();
         if let Some(side) = self.lock().sides.get_mut(&shard) {
             side.force(now);
@@ -535,7 +540,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn lease_expiry_wakes_renewal_waiters() {
         let session = leased_session();
-        let since = session.force(SHARD) + Duration::from_secs(1);
+        let since = session.force(SHARD, None).await + Duration::from_secs(1);
         let waiting = session.clone();
         let leased = tokio::spawn(async move { waiting.leased(SHARD, 0, Some(since)).await });
         tokio::task::yield_now().await;

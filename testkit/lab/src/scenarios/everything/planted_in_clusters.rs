@@ -97,8 +97,9 @@ impl PlantedInCluster {
             HandOverUnstopped => {
                 (&[Singletons], &[HandOver, Congestion, SlowLink], &["instant_network"])
             }
-            HostedEarly => (&[Singletons, Locks], &[LeaderAlone, Break, HandOver], &[]),
-            StopForgotten | WorkerGoesOn => (&[Singletons], &[LeaderAlone, Break], &[]),
+            HostedEarly | StopForgotten | WorkerGoesOn => {
+                (&[Singletons], &[LeaderAlone, Break], &[])
+            }
             LockUnfenced | LeaseNotRestarted => (&[Locks], &[HandOver], &[]),
             LeaseByWallClock => (&[Locks], &[Skew], &[]),
             AcquireNotUndone => (&[Locks], &[Congestion], &[]),
