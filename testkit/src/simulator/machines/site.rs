@@ -331,6 +331,10 @@ async fn reap(process: Arc<Process>, life: Option<AbortHandle>) {
 
 /// Retries startup until the process is up.
 async fn live<S: Site>(site: &Arc<S>, process: &Process, sim: &SimEnv, mut form: bool) {
+    // A process that ended before this task first ran would get the disk of the next one.
+    if process.is_dead() {
+        return;
+    }
     let env = site.env(sim);
     loop {
         let error = match try_start(site, process, &env, form).await {
