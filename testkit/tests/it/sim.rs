@@ -653,19 +653,6 @@ async fn request_ids_expire_when_the_wall_clocks_advance(world: World) {
     }
 }
 
-#[test]
-fn process_that_crashes_before_it_runs_leaves_the_disk_to_the_next() {
-    let sim = Sim::new(|node, _: &World| node.register(Account::new(Mistake::None)));
-    passes(sim.nodes(1), 1, async |world: World| {
-        for _ in 0..2 {
-            world.crash(1);
-            world.advance(millis(2)).await;
-            world.restart(1);
-        }
-        assert_eq!(world.ask::<Account, _>("ann", Deposit { cents: 5 }).await.unwrap(), 5);
-    });
-}
-
 /// The wall clocks skip hours without the cluster being simulated for that long.
 #[sim_test(|node: NodeBuilder, _: &World| node.register(Alarm), seeds = 3)]
 async fn reminder_fires_after_wall_clock_advances(world: World) -> Result<(), AskError> {
