@@ -35,12 +35,13 @@ async fn no_request_causes_an_internal_error() {
     cluster.client().post("/accounts/0/deposit", "key", &json!({ "cents": 5 })).await.unwrap();
     let url = format!("http://{}/openapi.json", cluster[0].admin);
     let header = format!("--header=Authorization: Bearer {TOKEN}");
-    // The first never ends, and Schemathesis cannot generate the JSON lines of the second.
-    let (events, import) = ("--exclude-path=/api/v1/events", "--exclude-path=/api/v1/import");
+    // The first never ends, and Schemathesis cannot generate the JSON lines of the others.
+    let excluded = ["events", "import", "rollback-check"];
+    let [events, import, rollback] = excluded.map(|it| format!("--exclude-path=/api/v1/{it}"));
     // Removing nodes comes last, because most requests to a removed node wait for a timeout.
     for selection in ["--exclude-path-regex", "--include-path-regex"] {
-        fuzz(&url, SETTINGS, &[&header, events, import, selection, "/(decommission|remove)$"])
-            .await;
+        let more = [&*header, &events, &import, &rollback, selection, "/(decommission|remove)$"];
+        fuzz(&url, SETTINGS, &more).await;
     }
     cluster[0].ask(Method::GET, "/livez", &Value::Null).await.unwrap();
 }
