@@ -159,11 +159,13 @@ pub trait Site: Send + Sync + Sized + 'static {
             up: Mutex::default(),
         });
         (state.process, state.last_boot) = (Some(process.clone()), boot);
-        state.sim.disk().restart();
-        let (site, sim) = (self.clone(), state.sim.clone());
-        let life = tokio::spawn(async move { live(&site, &process, &sim, form).await });
-        state.life = Some(life.abort_handle());
+        let sim = state.sim.clone();
         drop(state);
+        sim.disk().restart();
+        // By the time that the task first runs, the disk may belong to the next process.
+        let (site, env) = (self.clone(), self.env(&sim));
+        let life = tokio::spawn(async move { live(&site, &process, &env, form).await });
+        self.place(id).lock().life = Some(life.abort_handle());
         self.log_step(2, || format!("node {id} starts as process {boot}"));
     }
 
@@ -330,14 +332,9 @@ async fn reap(process: Arc<Process>, life: Option<AbortHandle>) {
 }
 
 /// Retries startup until the process is up.
-async fn live<S: Site>(site: &Arc<S>, process: &Process, sim: &SimEnv, mut form: bool) {
-    // A process that ended before this task first ran would get the disk of the next one.
-    if process.is_dead() {
-        return;
-    }
-    let env = site.env(sim);
+async fn live<S: Site>(site: &Arc<S>, process: &Process, env: &Env, mut form: bool) {
     loop {
-        let error = match try_start(site, process, &env, form).await {
+        let error = match try_start(site, process, env, form).await {
             Ok(()) => return,
             Err(error) => error,
         };
@@ -411,5 +408,65 @@ async fn host<S: Site>(site: &Arc<S>, process: &Process, builder: NodeBuilder) {
                 format!("S: node {} failed to start its entity runtime: {error}", process.node);
             site.disk_unusable(process, what);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::{
+        run_sim,
+        simulator::{disk::DiskFaults, network::NetConfig},
+    };
+
+    /// A machine that records whether each of its processes can use the disk.
+    struct Probe {
+        machines: Machines,
+        recorder: Recorder,
+        has_disk: Mutex<Vec<(Boot, bool)>>,
+    }
+
+    impl Site for Probe {
+        fn machines(&self) -> &Machines {
+            &self.machines
+        }
+
+        fn recorder(&self) -> &Recorder {
+            &self.recorder
+        }
+
+        fn config(&self, id: NodeId) -> Vec<(&'static str, String)> {
+            self.machines.config(id, 1)
+        }
+
+        fn adjust(&self, process: &Process, _: &mut Config, env: &Env) {
+            self.has_disk.lock().push((process.boot, env.disk.sync_dir(Path::new("/")).is_ok()));
+        }
+
+        fn is_standalone(&self) -> bool {
+            true
+        }
+
+        fn host(self: &Arc<Self>, builder: NodeBuilder, _: &Process) -> NodeBuilder {
+            builder
+        }
+    }
+
+    #[test]
+    fn process_that_ends_before_it_runs_cannot_use_the_disk() {
+        run_sim(1, async |_| {
+            let (net, disk) = (NetConfig::default(), DiskFaults::default());
+            let machines = Machines::new(1, net, &disk, &mut Rng::new(1));
+            let recorder = Recorder::new(false);
+            let site = Arc::new(Probe { machines, recorder, has_disk: Mutex::default() });
+            site.start(NodeId(1), false);
+            site.stop(NodeId(1), Stop::Crashed);
+            site.start(NodeId(1), false);
+            sleep(Duration::from_secs(1)).await;
+            assert_eq!(*site.has_disk.lock(), [(1, false), (2, true)]);
+            site.close().await;
+        });
     }
 }
