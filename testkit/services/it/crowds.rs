@@ -1,6 +1,6 @@
 //! Tests of locks, semaphores and barriers that many tasks use on three nodes under faults.
 
-use std::cell::RefCell;
+use std::{cell::RefCell, future::poll_fn, pin::pin};
 
 use duractor::{
     coordination::{CoordinationError, Guard, Session, SessionOptions},
@@ -147,15 +147,21 @@ fn small_crowd_keeps_the_invariants() {
     run(0, async |world: World| meet((&world, 40), 2).await);
 }
 
-/// Without a pause between the renewals, virtual time would stand still, and this test would hang.
 #[test]
 fn session_with_unknown_lease_waits_before_retrying() {
     run_sim(1, async |sim| {
         plant(Some(Planted::RenewalForgotten));
         let node = Node::builder("/data").env(sim.env()).start().await.unwrap();
-        let locked = node.lock("a").unwrap().try_acquire(secs(1)).await.map(drop);
-        let passed = node.barrier("a", 1).unwrap().wait(secs(1)).await.map(drop);
-        for result in [locked, passed] {
+        let mut attempts = pin!(async {
+            let locked = node.lock("a").unwrap().try_acquire(secs(1)).await.map(drop);
+            [locked, node.barrier("a", 1).unwrap().wait(secs(1)).await.map(drop)]
+        });
+        // Without a pause between the renewals, virtual time would stand still.
+        let results = poll_fn(|cx| {
+            assert!(node.command_stats().accepted < 1_000, "the session spins");
+            attempts.as_mut().poll(cx)
+        });
+        for result in results.await {
             assert!(matches!(result, Err(CoordinationError::Timeout { .. })), "{result:?}");
         }
         node.shutdown().await;
