@@ -146,10 +146,10 @@ impl Cluster {
         let stays =
             |it: Member| others.contains(&it) && shared.reaches(it) && !shared.is_stopping(it);
         let state = shared.state();
-        let is_protected = shared.witness.status.lock().is_some_and(|it| it.protected);
+        let is_covered = shared.witness.peer_can_take_over.load(Ordering::Relaxed);
         let keeps_quorum = |voters: &BTreeSet<Member>| {
             let staying = voters.iter().filter(|it| stays(**it)).count();
-            voters.is_empty() || spare(&state, voters.len(), staying + 1, is_protected) > 0
+            voters.is_empty() || spare(&state, voters.len(), staying + 1, is_covered) > 0
         };
         others.iter().any(|it| stays(*it))
             && (state.has_shared_storage()

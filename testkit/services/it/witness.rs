@@ -62,6 +62,26 @@ fn planned_restarts_need_no_takeover_delay_and_return_while_rebalancing_is_pause
 }
 
 #[test]
+fn slow_shutdown_with_backups_does_not_stop_the_writes_of_the_other_node() {
+    passes(with_witness(2), 1, async |world: World| {
+        world.back_up().await;
+        for (round, stopped, other) in [(1, 1, 2), (2, 2, 1)] {
+            until_protected(&world).await;
+            world.advance(secs(10)).await;
+            // The node has resigned some time before it decides whether it must archive.
+            world.slow_link(stopped, other, millis(100));
+            world.slow_link(other, stopped, millis(100));
+            world.shut_down(stopped).await;
+            let began = world.elapsed();
+            count(&world, 10, round).await;
+            assert!(world.elapsed() - began < secs(2), "{:?}", world.elapsed() - began);
+            world.heal();
+            world.restart(stopped);
+        }
+    });
+}
+
+#[test]
 fn node_that_is_ready_can_take_over() {
     passes(with_witness(2), 3, async |world: World| {
         let mut rounds = 1..;

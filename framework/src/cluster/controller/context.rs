@@ -108,6 +108,9 @@ pub(crate) struct Witness {
     pub(crate) standing: Mutex<Option<(Member, u64, Standing)>>,
     /// Whether stopping the other node would stop writes only because this one lacks its seat.
     pub(crate) awaits_seat: AtomicBool,
+    /// Whether the other node could continue without this one. A node that has resigned is no
+    /// longer protected, but this still holds.
+    pub(crate) peer_can_take_over: AtomicBool,
 }
 
 /// One node's view of its cluster.

@@ -33,8 +33,9 @@ impl Task {
             let asked = shared.seat_of(peer);
             asked.is_some_and(|(seat, is_seated)| is_seated && self.known.1.has_seat(seat))
         };
-        let protected = self.can_take_over()
-            && matches!(situation, Situation::Together(peer) if is_peer_seated(*peer));
+        let is_covered = matches!(situation, Situation::Together(peer) if is_peer_seated(*peer));
+        shared.witness.peer_can_take_over.store(is_covered, Relaxed);
+        let protected = is_covered && self.can_take_over();
         let taking_over = matches!(situation, Situation::Lost(_, shards) if !shards.is_empty())
             && self.may_claim()
             && (self.can_take_over() || self.grant_at.is_some() || self.is_alone());
