@@ -74,7 +74,7 @@ async fn budget_follows_the_limit_and_the_other_processes_of_a_parent_cgroup() {
     // The system's temporary directory may be a tmpfs, whose files are not page cache.
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut pod = Pod::create();
-    pod.set_limit(512 * MIB);
+    pod.set_limit(499 * MIB);
     let node = pod.serve(&dir).await;
     // Returns the memory in use when the node noticed a limit.
     let noticed = async |message: &str, limit: u64| -> u64 {
@@ -90,11 +90,19 @@ async fn budget_follows_the_limit_and_the_other_processes_of_a_parent_cgroup() {
     let (accepted, rejected) = (Some(StatusCode::CREATED), Some(StatusCode::SERVICE_UNAVAILABLE));
 
     until("the node serves", async || place().await == accepted).await;
-    noticed("memory limit determined", 512 * MIB).await;
+    noticed("memory limit determined", 499 * MIB).await;
 
     let file = format!("of={}/cached", dir.path().display());
     pod.dd(&[&file, "bs=1M", "count=600", "conv=fsync"]).succeeded(PATIENCE).await.unwrap();
     let limit = 500 * MIB;
+    // The kernel can reclaim far more than it needs at a time, also when a limit is lowered.
+    for _ in 0..100 {
+        if pod.usage() > limit / 100 * 97 {
+            break;
+        }
+        let append = [&file, "bs=1M", "count=4", "oflag=append", "conv=fsync,notrunc"];
+        pod.dd(&append).succeeded(PATIENCE).await.unwrap();
+    }
     pod.set_limit(limit);
     let used = noticed("memory limit changed", limit).await;
     assert!(pod.usage() > limit / 100 * 95, "page cache must fill the cgroup");
