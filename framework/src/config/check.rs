@@ -1,20 +1,22 @@
-//! The constraints that involve several keys.
+//! The checks of a whole configuration, whose fields a program may have changed.
 
 use super::{
     cluster::{DiscoverySection, TimingSection},
     error::{ConfigError, Problem},
+    keys::{Allowed, KEYS},
     provenance::PROGRAM,
     sections::Config,
 };
 
 impl Config {
-    /// Checks the constraints that involve several keys. Can also be called after changing fields
-    /// directly.
+    /// Checks the ranges of numbers, and the constraints that involve several keys. Can also be
+    /// called after changing fields directly.
     ///
     /// # Errors
     ///
     /// Returns a [`ConfigError`] that lists all problems.
     pub fn check(&self) -> Result<(), ConfigError> {
+        self.check_ranges()?;
         let mut problems = Vec::new();
         let origin = |key: &str| self.origin(key).unwrap_or(PROGRAM);
         let other = |key: &str, value: u64| format!("{key} = {value} ({})", origin(key));
@@ -128,6 +130,21 @@ impl Config {
                 what += &format!("; it defaults to net.listen ({})", origin("net.listen"));
             }
             reject("net.advertise", self.advertised().to_owned(), what);
+        }
+        if problems.is_empty() { Ok(()) } else { Err(ConfigError { problems }) }
+    }
+
+    /// Checks the numbers. A loader has rejected those of other sources than the program.
+    fn check_ranges(&self) -> Result<(), ConfigError> {
+        let (values, mut problems) = (self.values()?, Vec::new());
+        for key in KEYS {
+            if let Allowed::Number(min, max) = key.allowed
+                && let Some(number) = values[key.name].as_u64()
+                && !(min..=max).contains(&number)
+            {
+                let problem = Problem::new(key.name, PROGRAM, format!("expected {}", key.range()));
+                problems.push(Problem { value: Some(number.to_string()), ..problem });
+            }
         }
         if problems.is_empty() { Ok(()) } else { Err(ConfigError { problems }) }
     }

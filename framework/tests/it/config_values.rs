@@ -271,6 +271,16 @@ fn reload_reads_files_again_and_keeps_the_programs_changes() {
 }
 
 #[test]
+fn numbers_that_the_program_sets_must_be_in_range() {
+    let mut config = Loader::new().load().unwrap();
+    (config.timing.heartbeat_ms, config.timing.election_min_ms) = (u64::MAX, 60_000);
+    config.node.weight = 0;
+    let error = config.check().unwrap_err().to_string();
+    assert_mentions(&error, &["node.weight = 0", "timing.heartbeat_ms", "5 to 10000"]);
+    assert!(!error.contains("election_min_ms"), "{error}");
+}
+
+#[test]
 fn only_cluster_settings_make_a_cluster() {
     let with = |name: &str, value: &str| Loader::new().variables([(name, value)]).load().unwrap();
     assert!(!with("DURACTOR_ADMIN_TOKEN", "t").is_clustered());
