@@ -58,11 +58,12 @@ pub(super) async fn expect_parent(dir: &Path, env: &Env) -> Result<(), JournalEr
     }
 }
 
-/// Opens the stores that the application did not provide. Returns a stamp if it provided neither.
+/// Opens the stores that the application did not provide. Returns a stamp if a standalone node has
+/// opened the snapshot store, and its journal has an id.
 pub(super) async fn stores(
     journal: Option<Arc<dyn Journal>>,
     snapshots: Option<Arc<dyn SnapshotStore>>,
-    dir: &Path,
+    (dir, is_standalone): (&Path, bool),
     env: &Env,
     (config, memory_limit): (LogConfig, Option<u64>),
 ) -> Result<(Arc<dyn Journal>, Arc<dyn SnapshotStore>, Option<Stamp>), NodeError> {
@@ -73,16 +74,12 @@ pub(super) async fn stores(
         let (log, disk) = (config.clone(), env.disk.clone());
         env.offload(move || log.check_keys(&*disk)).await.transpose()?;
     }
-    let opens_both = journal.is_none() && snapshots.is_none();
-    let is_new = opens_both && stamp::is_missing(dir, env).await;
+    let is_stamped = is_standalone && snapshots.is_none();
+    let is_new = is_stamped && stamp::is_missing(dir, env).await;
     let open_journal = async {
         match journal {
-            Some(journal) => Ok((journal, None)),
-            None => {
-                let log = LogJournal::open(config, env.clone()).await?;
-                let id = opens_both.then(|| log.log_id());
-                Ok((log as Arc<dyn Journal>, id))
-            }
+            Some(journal) => Ok(journal),
+            None => Ok(LogJournal::open(config, env.clone()).await? as Arc<dyn Journal>),
         }
     };
     let open_snapshots = async {
@@ -102,15 +99,17 @@ pub(super) async fn stores(
     // Open both concurrently, because each reads much of its data from disk, especially after a
     // crash.
     match join(open_journal, open_snapshots).await {
-        (Ok((journal, None)), Ok(snapshots)) => Ok((journal, snapshots, None)),
-        (Ok((journal, Some(id))), Ok(snapshots)) => {
+        (Ok(journal), Ok(snapshots)) => {
+            let Some(id) = journal.storage_id().filter(|_| is_stamped) else {
+                return Ok((journal, snapshots, None));
+            };
             let stamp = Stamp::check((&*journal, id), snapshots.clone(), (dir, is_new), env).await;
             if stamp.is_err() {
                 journal.shutdown().await;
             }
             Ok((journal, snapshots, Some(stamp?)))
         }
-        (Ok((journal, _)), Err(error)) => {
+        (Ok(journal), Err(error)) => {
             journal.shutdown().await;
             Err(error)
         }

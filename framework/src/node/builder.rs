@@ -161,7 +161,8 @@ impl NodeBuilder {
         Self { tenants: Some(limits), ..self }
     }
 
-    /// Sets the journal. Defaults to one in the node's data directory.
+    /// Sets the journal. Defaults to a `LogJournal` in the subdirectory `log` of the node's data
+    /// directory, so a wrapper must open that one to keep the node's data.
     ///
     /// A node from [`Node::clustered`] fails to start with this; give it a
     /// [`backend`](Self::backend) instead.
@@ -355,8 +356,9 @@ impl NodeBuilder {
         let snapshots = self.snapshots.or(database.map(|it| it.snapshots.clone()));
         let configured = self.cluster.as_ref().map(|it| it.config().runtime.memory_bytes);
         let memory_limit = self.memory_limit.or(configured).filter(|limit| *limit > 0);
+        let place = (&*self.dir, self.replicas.is_none());
         let (journal, snapshots, stamp) =
-            stores(self.journal, snapshots, &self.dir, &self.env, (log, memory_limit)).await?;
+            stores(self.journal, snapshots, place, &self.env, (log, memory_limit)).await?;
         self.services.0.extend(stamp.map(|stamp| Box::new(stamp) as Box<dyn Service>));
         let transport = self.replicas.as_ref().map(|(transport, _)| transport.clone());
         let (replicator, router, listening) = match self.replicas {

@@ -102,3 +102,16 @@ async fn store_of_another_log_is_refused() {
         NodeError::Snapshots(SnapshotError::Foreign { .. })
     );
 }
+
+#[tokio::test]
+async fn journal_that_the_application_opens_must_be_that_of_the_store() {
+    let (home, total) = used_directory().await;
+    let start_on = async |name| {
+        let log = duractor_journal::LogConfig::new(home.path().join(name));
+        let journal = duractor_journal::LogJournal::open(log, Env::production()).await.unwrap();
+        standalone(home.path()).journal(journal).start().await
+    };
+    assert_err!(start_on("other").await, NodeError::Snapshots(SnapshotError::Foreign { .. }));
+    start_on("log").await.unwrap().shutdown().await;
+    assert_eq!(total_in(home.path()).await.unwrap(), total);
+}
