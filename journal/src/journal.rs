@@ -160,7 +160,7 @@ pub struct Parts<'a> {
     /// A journal needs this if it has files or can fail.
     pub maintenance: Option<&'a dyn Maintenance>,
     /// A number that identifies this node's copy of the journal, and changes if that is created
-    /// again.
+    /// again. Without it, a standalone node cannot notice the snapshots of another journal.
     pub storage_id: Option<u64>,
 }
 
@@ -192,9 +192,9 @@ pub trait Journal: Send + Sync + 'static {
     /// Returns the journal's other parts. This is called often, so it must be cheap.
     ///
     /// A wrapper returns the parts of the journal that it wraps, with its own in place of those
-    /// that it changes: `Parts { indexes: None, ..self.wrapped.parts() }`. One that alters ids or
+    /// that it changes: `Parts { indexes: None, ..self.wrapped.parts() }`. One that alters
     /// records must replace or remove the archive, the indexes and the purger, which carry them
-    /// too.
+    /// too. It must not alter ids, because they determine the shard and the order of listings.
     fn parts(&self) -> Parts<'_>;
 
     /// Returns the limits on a batch.

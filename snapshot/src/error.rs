@@ -111,8 +111,8 @@ pub enum SnapshotError {
     },
     /// A standalone node's file was written together with another log.
     #[error(
-        "{} belongs to another log than the one in log/. Put this node's own file or log back, or \
-         move the file away", .path.display()
+        "{} belongs to another log than the one that this node has opened. Put this node's own \
+         file or log back, or move the file away", .path.display()
     )]
     Foreign {
         /// The file.
