@@ -7,7 +7,7 @@ use std::{
 };
 
 use duractor_journal::{
-    EntityId, Member, NodeId, Position, Seq, ShardId, Timestamp,
+    EntityId, EventRecord, Member, NodeId, Position, Seq, ShardId, Timestamp,
     encryption::KeyUsage,
     follow::{Backlog, Filter},
 };
@@ -29,6 +29,8 @@ pub(crate) struct Reader {
     pub(crate) filter: Filter,
     /// Whether every node has workers for all shards.
     pub(crate) is_local: bool,
+    /// Whether its sink is local and needs every event, although some get deleted.
+    pub(crate) cannot_rebuild: bool,
 }
 
 /// What operators and takeovers have decided for all projections. It is stored in snapshots, and
@@ -405,6 +407,16 @@ impl Readers {
             let (name, ..) = reports.iter().flatten().find(is_behind)?;
             Some(ErasureObstacle::Foreign(name.clone(), member.node))
         })
+    }
+
+    /// Returns a projection that [cannot rebuild](Reader::cannot_rebuild) its rows, and has yet to
+    /// store an event on some node.
+    pub(crate) fn yet_to_store(&self, event: &EventRecord, shard: ShardId) -> Option<&'static str> {
+        let waiting = |of: &Reader, report: &Report| {
+            let is_unstored = report.needs_after < event.position && of.filter.matches(event);
+            (of.cannot_rebuild && is_unstored).then_some(of.name)
+        };
+        self.workers(event.entity.kind(), shard, waiting).into_iter().flatten().next()
     }
 
     /// Returns the projection that needs the oldest events of a kind, and after which position.

@@ -19,6 +19,8 @@ use crate::{
     runtime::node_context::NodeContext,
 };
 
+const QUARANTINE: &str = "a replay would quarantine it";
+
 /// The types of a release. Parse it from the text of that release's
 /// [`SchemaFile`](crate::SchemaFile).
 #[derive(Debug, Clone)]
@@ -93,7 +95,7 @@ impl Rollback {
         if events.any(|key| matches!(key.subject, Subject::Event { .. }) && self.differs(key)) {
             let mut chunks = shared.journal.replay(id, ReplayRange::ALL);
             while let Some(records) = chunks.try_next().await? {
-                if let Some(reason) = records.iter().find_map(|it| self.unreadable(it)) {
+                if let Some(reason) = records.iter().find_map(|it| self.unreadable(shared, it)) {
                     return Ok(Some(reason));
                 }
             }
@@ -117,7 +119,8 @@ impl Rollback {
         Ok(self.unknown_work(id, &state))
     }
 
-    fn unreadable(&self, EventRecord { entity, seq, event, .. }: &EventRecord) -> Option<String> {
+    fn unreadable(&self, shared: &NodeContext, record: &EventRecord) -> Option<String> {
+        let EventRecord { entity, seq, event, .. } = record;
         let key = |version| {
             let subject = Subject::Event { name: event.name.to_string(), version };
             Key { kind: entity.kind().to_owned(), subject }
@@ -129,13 +132,19 @@ impl Rollback {
         let known = (1..=event.schema_version)
             .rev()
             .find_map(|it| Some((it, self.target.newest(&key(it))?)));
-        let is_readable =
-            known.is_some_and(|(version, known)| match version == event.schema_version {
-                true => known.shape.fields_to_json(&event.payload).is_ok(),
-                false => as_version(&event.payload, version).is_some(),
-            });
-        (!is_readable)
-            .then(|| format!("its event {seq} is {stored}, so a replay would quarantine it"))
+        let consequence = match known {
+            Some((version, known)) if version == event.schema_version => {
+                known.shape.fields_to_json(&event.payload).err()?;
+                QUARANTINE.to_owned()
+            }
+            Some((version, _)) if as_version(&event.payload, version).is_some() => {
+                let shard = shared.map.of(entity);
+                let name = shared.observed.readers.yet_to_store(record, shard)?;
+                format!("the read model {name}, which has not stored it yet, would wait there")
+            }
+            _ => QUARANTINE.to_owned(),
+        };
+        Some(format!("its event {seq} is {stored}, so {consequence}"))
     }
 
     fn unknown_work(&self, id: &EntityId, state: &SystemState) -> Option<String> {

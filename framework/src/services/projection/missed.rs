@@ -86,7 +86,7 @@ impl Session<'_> {
     pub(super) async fn pass_deleted(&mut self, kinds: &[&str]) -> Result<(), BoxError> {
         let shard = self.worker.shard();
         if self.scanned > self.at
-            && (self.keeps_unselected
+            && (self.plan.reader.cannot_rebuild
                 || !gaps::deleting_after(self.shared, kinds, shard, self.at).await?.is_empty())
         {
             self.pass_unselected().await?;

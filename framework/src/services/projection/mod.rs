@@ -108,6 +108,11 @@ impl Service for ProjectionService {
 
     fn check(&mut self, declared: &Declarations) -> Result<(), NodeError> {
         self.kinds = declared.kinds.iter().map(|kind| (kind.name(), kind.retention())).collect();
+        let deletes = |kind| self.kinds.get(kind) == Some(&Retention::DeletesEvents);
+        for Plan { reader, allows_missed_events, .. } in &mut self.plans {
+            let deletes = reader.kinds.iter().copied().any(deletes);
+            reader.cannot_rebuild = reader.is_local && !*allows_missed_events && deletes;
+        }
         self.plans.iter().try_for_each(|plan| plan.check(&self.plans, &self.kinds))
     }
 

@@ -57,7 +57,7 @@ impl Plan {
         let kinds = spec.query.kinds.iter().map(|kind| kind.name).collect();
         let mut filter = spec.query.filter();
         filter.always.push(notice::EVENT.to_owned());
-        let reader = Reader { name, version, kinds, filter, is_local };
+        let reader = Reader { name, version, kinds, filter, is_local, cannot_rebuild: false };
         let shapes = spec.query.kinds.iter().flat_map(|kind| (kind.shapes)());
         let events: BTreeSet<_> = shapes.map(|shape| shape.key).collect();
         let is_later = |key: &Key| matches!(key.subject, Subject::Event { version: 2.., .. });

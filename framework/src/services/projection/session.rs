@@ -76,9 +76,6 @@ pub(super) struct Session<'a> {
     saved: Position,
     /// Every selected record between `at` and this position is parked.
     pub(super) scanned: Position,
-    /// Whether events that were not selected are kept until `at` has passed them. After a crash,
-    /// their deletion would look like a loss, and the sink would refuse reads.
-    pub(super) keeps_unselected: bool,
     /// Set if the worker may continue before an erasure is flushed.
     pub(super) rewrites: Option<&'a Rewrites>,
     /// The end of the last batch with an erasure that was left to a later flush.
@@ -116,7 +113,6 @@ impl<'a> Session<'a> {
             at,
             saved: at,
             scanned: at,
-            keeps_unselected: false,
             rewrites: None,
             erased_at: Position::ZERO,
             has_ignored: false,
@@ -280,7 +276,7 @@ impl<'a> Session<'a> {
     /// Lets the worker read past fields, unless a newer release could not repair the rows, or is about
     /// to take them over.
     async fn allow_ignoring(&mut self, is_upgrading: bool) -> Result<(), SinkError> {
-        if self.keeps_unselected || (is_upgrading && !self.plan.reader.is_local) {
+        if self.plan.reader.cannot_rebuild || (is_upgrading && !self.plan.reader.is_local) {
             return Err(SinkError::unavailable(
                 "an event has fields that only a newer release knows",
             ));
@@ -326,7 +322,9 @@ impl<'a> Session<'a> {
     /// Publishes the positions, together with another change of the report.
     pub(super) fn report(&self, change: impl FnOnce(&mut Report)) {
         self.shared.observed.readers.update(&self.plan.reader, self.worker.shard(), |report| {
-            let is_saved = self.saved == self.at && !self.keeps_unselected;
+            // Events that were not selected may have to be kept until `at` has passed them. After a
+            // crash, their deletion would look like a loss, and the sink would refuse reads.
+            let is_saved = self.saved == self.at && !self.plan.reader.cannot_rebuild;
             let durable = if is_saved { self.scanned } else { self.saved };
             report.needs_after = durable.min(self.parked_after);
             report.reached = self.scanned;

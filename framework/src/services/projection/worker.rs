@@ -205,9 +205,6 @@ impl Run<'_> {
             };
             let mut session =
                 Session::open(shared, (plan, &self.worker), handled, (resets, map.clone())).await?;
-            session.keeps_unselected = plan.reader.is_local
-                && !plan.allows_missed_events
-                && !self.team.deleting_kinds.is_empty();
             session.rewrites =
                 (plan.reader.is_local && plan.allows_late_flush).then_some(&self.team.rewrites);
             if let Some(position) = inherited {

@@ -35,7 +35,7 @@ macro_rules! release {
 
             $event
 
-            struct Meter;
+            pub(super) struct Meter(EntitySettings);
 
             #[entity(kind = "meter")]
             impl Meter {
@@ -45,22 +45,22 @@ macro_rules! release {
                 }
 
                 fn settings(&self) -> EntitySettings {
-                    EntitySettings::default().snapshot_every(2)
+                    self.0.clone().snapshot_every(2)
                 }
 
                 #[command]
-                fn add(_: &Seen) -> Effect<Self, Seen> {
+                pub(super) fn add(_: &Seen) -> Effect<Self, Seen> {
                     Self::persist($new).reply(|seen| *seen)
                 }
             }
 
-            pub(super) struct App(pub(super) ReadModel);
+            pub(super) struct App(pub(super) ReadModel, pub(super) EntitySettings);
 
             impl Application for App {
                 fn register(&self, builder: NodeBuilder) -> NodeBuilder {
                     let sink = self.0.sink(|rows, it| rows.upsert(|seen| Meter::apply(seen, &it)));
                     let spec = ProjectionSpec::new(NAME, EventQuery::of::<Meter>(), sink.table::<Seen>());
-                    builder.register(Meter).project(spec)
+                    builder.register(Meter(self.1.clone())).project(spec)
                 }
 
                 fn handle(
@@ -74,7 +74,7 @@ macro_rules! release {
                         let ask = ask.request_id(RequestId::new(&number.to_string())?);
                         let (state, token) = ask.with_token().await?;
                         whole.node.projections().wait_for(NAME, &token, TIMEOUT).await?;
-let row = self.0.get::<Seen>("meter", &key).await?;
+                        let row = self.0.get::<Seen>("meter", &key).await?;
                         Ok(json!((state, row)))
                     })
                 }
@@ -86,7 +86,7 @@ let row = self.0.get::<Seen>("meter", &key).await?;
 release!(
     old,
     #[derive(Event)]
-    struct Used {
+    pub(super) struct Used {
         units: u64,
     },
     Used { units: 1 },
@@ -96,7 +96,7 @@ release!(
     new,
     #[derive(Event)]
     #[event(version = 2)]
-    struct Used {
+    pub(super) struct Used {
         units: u64,
         #[event(since = 2, ignorable)]
         model: Option<String>,
@@ -111,8 +111,8 @@ async fn added_field_is_rolled_out_and_back_without_a_failed_read() {
     if let Ok(config) = std::env::var(NODE_OF_A_TEST) {
         let dir = serde_json::from_str::<Value>(&config).unwrap()["dir"].take();
         let app: Arc<dyn Application> = match marker(dir.as_str().unwrap().as_ref()).exists() {
-            true => Arc::new(new::App(model())),
-            false => Arc::new(old::App(model())),
+            true => Arc::new(new::App(model(), EntitySettings::default())),
+            false => Arc::new(old::App(model(), EntitySettings::default())),
         };
         return whole::run(&config, app).await.unwrap();
     }
@@ -164,4 +164,28 @@ async fn added_field_is_rolled_out_and_back_without_a_failed_read() {
         assert!(state == row && state.1 > 1, "{state:?}, {row:?}");
     }
     cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn check_of_a_rollback_names_a_read_model_that_would_wait_at_the_field() {
+    for deletes in [true, false] {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, builder) = (dir.path().join("schemas.jsonl"), || Node::builder(dir.path()));
+        let settings = EntitySettings::default().delete_events(deletes);
+        let old = old::App(model(), settings.clone()).register(builder());
+        old.schema_file(&path).update(true).check().unwrap();
+        let release = std::fs::read_to_string(path).unwrap().parse().unwrap();
+        let node = new::App(model(), settings).register(builder()).start().await.unwrap();
+        let check = async || node.inspect().rollback_obstacles(&release, <_>::default(), 9).await;
+
+        node.projections().pause(NAME).await.unwrap();
+        node.entity::<new::Meter>("a").unwrap().ask(new::Add).await.unwrap();
+        let found = check().await.items;
+        assert_eq!(found.len(), usize::from(deletes), "{found:?}");
+        assert!(found.iter().all(|it| it.reason.contains("read model tallies")), "{found:?}");
+
+        node.projections().resume(NAME).await.unwrap();
+        eventually("the event is stored", async || check().await.items.is_empty()).await;
+        node.shutdown().await;
+    }
 }
