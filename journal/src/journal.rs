@@ -160,7 +160,8 @@ pub struct Parts<'a> {
     /// A journal needs this if it has files or can fail.
     pub maintenance: Option<&'a dyn Maintenance>,
     /// A number that identifies this node's copy of the journal, and changes if that is created
-    /// again. Without it, a standalone node cannot notice the snapshots of another journal.
+    /// again. Without it, a standalone node refuses a snapshot store that was used with a journal
+    /// that has one, and cannot notice the snapshots of any other.
     pub storage_id: Option<u64>,
 }
 

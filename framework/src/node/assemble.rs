@@ -99,15 +99,13 @@ pub(super) async fn stores(
     // Open both concurrently, because each reads much of its data from disk, especially after a
     // crash.
     match join(open_journal, open_snapshots).await {
+        (Ok(journal), Ok(snapshots)) if !is_stamped => Ok((journal, snapshots, None)),
         (Ok(journal), Ok(snapshots)) => {
-            let Some(id) = journal.storage_id().filter(|_| is_stamped) else {
-                return Ok((journal, snapshots, None));
-            };
-            let stamp = Stamp::check((&*journal, id), snapshots.clone(), (dir, is_new), env).await;
+            let stamp = Stamp::check(&*journal, snapshots.clone(), (dir, is_new), env).await;
             if stamp.is_err() {
                 journal.shutdown().await;
             }
-            Ok((journal, snapshots, Some(stamp?)))
+            Ok((journal, snapshots, stamp?))
         }
         (Ok(journal), Err(error)) => {
             journal.shutdown().await;

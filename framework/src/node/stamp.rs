@@ -71,19 +71,20 @@ impl Stamp {
     /// Checks that the store belongs to the log and covers its deletions, and stamps it. A store
     /// that is damaged or cannot be read never stops the node.
     ///
-    /// After an error, the store is shut down. It is removed again if it `is_new`.
+    /// A journal without an id gets no stamp, and cannot use a store that has one. After an error,
+    /// the store is shut down. It is removed again if it `is_new`.
     pub(super) async fn check(
-        (journal, log_id): (&dyn Journal, u64),
+        journal: &dyn Journal,
         snapshots: Arc<dyn SnapshotStore>,
         (dir, is_new): (&Path, bool),
         env: &Env,
-    ) -> Result<Self, NodeError> {
+    ) -> Result<Option<Self>, NodeError> {
         let stamp = Self {
             dir: dir.to_owned(),
             env: env.clone(),
             snapshots,
             entity: EntityId::new("duractor.stamp", "log")?,
-            log_id: Bytes::copy_from_slice(&log_id.to_le_bytes()),
+            log_id: journal.storage_id().into_iter().flat_map(u64::to_le_bytes).collect(),
             number: AtomicU64::new(0),
         };
         if let Err(error) = stamp.compare(journal, is_new).await {
@@ -93,7 +94,7 @@ impl Stamp {
             }
             return Err(error);
         }
-        Ok(stamp)
+        Ok(journal.storage_id().map(|_| stamp))
     }
 
     async fn compare(&self, journal: &dyn Journal, is_new: bool) -> Result<(), NodeError> {
@@ -107,6 +108,9 @@ impl Stamp {
         };
         if found.as_ref().is_some_and(|found| found.state != self.log_id) {
             return Err(SnapshotError::Foreign { path }.into());
+        }
+        if self.log_id.is_empty() {
+            return Ok(());
         }
         let number = found.map_or(0, |found| found.seq.0);
         self.number.fetch_max(number, Ordering::Relaxed);

@@ -112,6 +112,9 @@ async fn journal_that_the_application_opens_must_be_that_of_the_store() {
         standalone(home.path()).journal(journal).start().await
     };
     assert_err!(start_on("other").await, NodeError::Snapshots(SnapshotError::Foreign { .. }));
+    let without_id = duractor_journal::MemoryJournal::new(1, Default::default());
+    let without_id = standalone(home.path()).journal(without_id);
+    assert_err!(without_id.start().await, NodeError::Snapshots(SnapshotError::Foreign { .. }));
     start_on("log").await.unwrap().shutdown().await;
     assert_eq!(total_in(home.path()).await.unwrap(), total);
 }
