@@ -14,7 +14,8 @@ impl Config {
     ///
     /// # Errors
     ///
-    /// Returns a [`ConfigError`] that lists all problems.
+    /// Returns a [`ConfigError`] that lists the numbers outside their ranges or, if there are none,
+    /// the constraints that are not met.
     pub fn check(&self) -> Result<(), ConfigError> {
         self.check_ranges()?;
         let mut problems = Vec::new();
@@ -135,7 +136,7 @@ impl Config {
     }
 
     /// Checks the numbers. A loader has rejected those of other sources than the program.
-    fn check_ranges(&self) -> Result<(), ConfigError> {
+    pub(crate) fn check_ranges(&self) -> Result<(), ConfigError> {
         let (values, mut problems) = (self.values()?, Vec::new());
         for key in KEYS {
             if let Allowed::Number(min, max) = key.allowed

@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     cluster::{
-        Cluster,
+        Cluster, ClusterError,
         data_dir::database,
         model::load::Load,
         restoring::{IfEmpty, Restorer, restore_if_empty},
@@ -162,7 +162,8 @@ impl NodeBuilder {
     }
 
     /// Sets the journal. Defaults to a `LogJournal` in the subdirectory `log` of the node's data
-    /// directory, so a wrapper must open that one to keep the node's data.
+    /// directory, so a wrapper must open that one, and keep its
+    /// [`storage_id`](duractor_journal::Parts::storage_id), to use the node's data.
     ///
     /// A node from [`Node::clustered`] fails to start with this; give it a
     /// [`backend`](Self::backend) instead.
@@ -297,6 +298,8 @@ impl NodeBuilder {
         }
         self.services.0.iter().for_each(|service| service.declare(&mut self.declared));
         // Validate before anything is written.
+        let ranges = self.storage.config.as_ref().map_or(Ok(()), Config::check_ranges);
+        ranges.map_err(ClusterError::from)?;
         self.check_storage()?;
         self.check_environment()?;
         kind::check_all(&self.declared.kinds)?;

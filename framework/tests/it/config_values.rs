@@ -270,14 +270,18 @@ fn reload_reads_files_again_and_keeps_the_programs_changes() {
     assert!(config.reload().unwrap_err().to_string().contains("deny.nodes = 0"));
 }
 
-#[test]
-fn numbers_that_the_program_sets_must_be_in_range() {
+#[tokio::test]
+async fn numbers_that_the_program_sets_must_be_in_range() {
     let mut config = Loader::new().load().unwrap();
     (config.timing.heartbeat_ms, config.timing.election_min_ms) = (u64::MAX, 60_000);
     config.node.weight = 0;
     let error = config.check().unwrap_err().to_string();
     assert_mentions(&error, &["node.weight = 0", "timing.heartbeat_ms", "5 to 10000"]);
     assert!(!error.contains("election_min_ms"), "{error}");
+
+    let dir = tempfile::tempdir().unwrap();
+    let standalone = duractor::Node::builder(dir.path()).storage(&config).start().await;
+    assert_mentions(&standalone.err().unwrap().to_string(), &["node.weight = 0"]);
 }
 
 #[test]
