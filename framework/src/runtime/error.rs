@@ -60,15 +60,6 @@ pub enum NodeError {
         /// The entity kind.
         kind: &'static str,
     },
-    /// No longer returned. Kinds that delete events can be projected, because deletion waits for
-    /// the projections.
-    #[error("the projection {name:?} would miss events, because the kind {kind:?} deletes them")]
-    ProjectionOfDeleted {
-        /// The projection's name.
-        name: &'static str,
-        /// The entity kind.
-        kind: &'static str,
-    },
     /// Two leader handlers were registered for the same command.
     #[error("two leader handlers were registered for {name:?}")]
     DuplicateHandler {
