@@ -93,12 +93,13 @@ async fn a_node_paused_beyond_its_lease_serves_nothing_stale() {
         }
     }
     cluster[2].thaw().unwrap();
-    let mut served = join_all(waiting).await;
-    served.retain(|response| response.contains(" 200 OK"));
-    assert!(
-        !served.is_empty() && served.iter().all(|it| it.contains(r#""total_cents":200"#)),
-        "{served:?}"
-    );
+    for [read, payment] in join_all(waiting).await.as_chunks().0 {
+        // The node may forward a request over a link that its peer has closed meanwhile. It can
+        // repeat only the payment, which has a request id.
+        let is_lost = read.contains("was lost before it replied");
+        assert!(is_lost || read.contains(r#""total_cents":200"#), "{read}");
+        assert!(payment.contains("the order costs 200 cents"), "{payment}");
+    }
 
     eventually("the node gets shards again", is_balanced).await;
     for order in &orders {
