@@ -185,6 +185,7 @@ fn operator(cx: &Context, operation: Operation) -> Reply<'_> {
 }
 
 async fn status(cx: &Context) -> Result<SiteStatus> {
+    greet::learn_roles(cx).await;
     let inbox = Inbox::open(cx).await?;
     let settings = cx.settings();
     let role = cx.node.site_role();

@@ -112,6 +112,8 @@ pub(super) struct State {
 
 #[derive(Default)]
 pub(super) struct Peer {
+    /// Whether this leader has asked for `role`.
+    pub(super) is_greeted: bool,
     pub(super) role: Option<SiteRole>,
     pub(super) merged: Option<Timestamp>,
     /// Selects the URL. Each failure advances it.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use duractor::site::{SiteRole, internal::SiteRecord};
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -85,12 +85,31 @@ pub(super) async fn consider(context: &Context, theirs: &Hello) -> Result<Option
 /// Exchanges histories with another site, and returns its role.
 pub(super) async fn greet(context: &Context, site: &str) -> Result<SiteRole> {
     let (hello, _) = hail(context, site).await;
-    context.state().peers.entry(site.into()).or_default().role =
-        hello.as_ref().ok().map(|it| it.role);
+    note_role(context, site, &hello);
     let hello = hello?;
     consider(context, &hello).await?;
     let is_related = history::is_related(&context.record()?.1.history, &hello.history);
     is_related.then_some(hello.role).ok_or_else(|| unrelated(site))
+}
+
+/// Asks for the roles of the sites that a new leader has not greeted yet, so that they do not count
+/// as silent.
+pub(super) async fn learn_roles(context: &Context) {
+    let asks: Vec<_> = context.peers().into_iter().map(|it| learn_role(context, it)).collect();
+    join_all(asks).await;
+}
+
+async fn learn_role(context: &Context, site: &str) {
+    if !context.state().peers.get(site).is_some_and(|peer| peer.is_greeted) {
+        // An operator's request waits for this, within its own limit.
+        note_role(context, site, &context.ask_site(site, PeerRequest::Hello, SHORT / 3).await);
+    }
+}
+
+fn note_role(context: &Context, site: &str, hello: &Result<Hello>) {
+    let mut state = context.state();
+    let peer = state.peers.entry(site.into()).or_default();
+    (peer.is_greeted, peer.role) = (true, hello.as_ref().ok().map(|it| it.role));
 }
 
 /// Asks a site at least once, and again until it responds. Returns `None` if it has no role or its

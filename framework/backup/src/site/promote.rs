@@ -84,6 +84,7 @@ pub(super) async fn force(context: &Context, options: Promotion) -> Result<Promo
             "the primary {primary} responds; use a switchover, which loses nothing, or force the promotion"
         )));
     }
+    greet::learn_roles(context).await;
     let _turn = context.turn.lock().await;
     let mut inbox = Inbox::open(context).await?;
     let Some((version, record)) = candidate(context, &inbox)? else {

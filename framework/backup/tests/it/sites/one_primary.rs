@@ -70,14 +70,33 @@ async fn a_node_that_does_not_run_the_replication_accepts_no_write() {
 
 #[tokio::test(start_paused = true)]
 async fn a_forced_promotion_stops_a_primary_that_responds() {
+    for has_restarted in [false, true] {
+        let (net, disks) = setup();
+        let (a, mut b, mut site) = pair(&net, &disks).await;
+        let mut options = Promotion::default();
+        options.force = true;
+        net.is_slow.store(true, SeqCst);
+        if has_restarted {
+            stop([b]).await;
+            (b, site) = net.start(disks.builder("b"), "b", "a").await;
+        }
+        site.promote(options).await.unwrap();
+        assert!(ask::<KEPT>(&a, "k", "x").await.is_err());
+        has_role(&a, SiteRole::Fenced).await;
+        stop([a, b]).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_leader_reports_only_the_silent_sites_as_silent() {
     let (net, disks) = setup();
-    let (a, b, site) = pair(&net, &disks).await;
-    let mut options = Promotion::default();
-    options.force = true;
+    let (a, b, _) = pair(&net, &disks).await;
+    stop([b]).await;
     net.is_slow.store(true, SeqCst);
-    site.promote(options).await.unwrap();
-    assert!(ask::<KEPT>(&a, "k", "x").await.is_err());
-    has_role(&a, SiteRole::Fenced).await;
+    let (b, site) = net.start(disks.builder("b"), "b", "a").await;
+    let peers = site.status().await.unwrap().peers;
+    let roles = Vec::from_iter(peers.iter().map(|it| (&*it.name, it.role)));
+    assert_eq!(roles, [("a", Some(SiteRole::Primary)), ("c", None)]);
     stop([a, b]).await;
 }
 
